@@ -2,7 +2,8 @@
 
 import asyncio
 import json
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import Final, TypeVar
 
@@ -18,6 +19,7 @@ from raftreg.errors import RaftregError
 T = TypeVar("T")
 
 _FALLBACK_S: Final = 0.5  # wait for a node this long before using old data
+_STUCK_S: Final = 15.0  # report the application's code or the disk if it holds up a watch for this long
 
 
 class CachedWatch:
@@ -69,7 +71,10 @@ class CachedWatch:
         # Each iteration sends a query. `refresh` may accept a newer response while that query is in flight.
         async for reply in responses(self._requests, self._rows.request, self.state):
             await self._accept(reply, latest_when_sent=latest_when_sent)
-            await self._store()
+            with self._reporting_if_stuck("A write to `cache_dir` does not finish. Check that disk."):
+                await self._store()
+            for subscription in list(self._subscriptions):
+                subscription._warn_if_stuck(_STUCK_S)
             latest_when_sent = self._latest
 
     async def stop(self) -> None:
@@ -136,6 +141,15 @@ class CachedWatch:
         subscription._notify()
         return subscription
 
+    @contextmanager
+    def _reporting_if_stuck(self, cause: str) -> Iterator[None]:
+        """Report an outage if the block takes too long, because the watch sends no query meanwhile."""
+        timer = asyncio.get_running_loop().call_later(_STUCK_S, self.state.fail, cause)
+        try:
+            yield
+        finally:
+            timer.cancel()
+
     def _error(self, timeout_s: float) -> RaftregError:
         """Return why there is no data: the watch's own error, such as Denied, or else Unavailable."""
         failure = self.state.failure
@@ -162,7 +176,10 @@ class CachedWatch:
     async def _apply_rows(self) -> None:
         rows = self._rows.rows
         if rows is not self._applied:
-            await self._apply(rows)
+            with self._reporting_if_stuck(
+                "The model's validation does not return. Make sure that it cannot block."
+            ):
+                await self._apply(rows)
             self._applied = rows
             for subscription in list(self._subscriptions):
                 subscription._notify()

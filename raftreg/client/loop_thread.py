@@ -167,6 +167,12 @@ def shared_loop_thread() -> LoopThread:
     return process.loop_thread or process.start_loop_thread()
 
 
+def is_on_shared_loop() -> bool:
+    """Return whether the caller runs on the background loop, and not on an event loop of the application."""
+    loop_thread = _this_process().loop_thread
+    return loop_thread is not None and loop_thread.is_current
+
+
 def _before_fork() -> None:
     """Pause the loop. The lock stays held until `_after_in_parent`, so that no thread starts a loop meanwhile."""
     process = _this_process()

@@ -254,7 +254,7 @@ def unsupported_type_text(field: SettingsField) -> str:
     )
 
 
-def pydantic_errors(error: Exception) -> list[dict[str, Any]]:
+def pydantic_errors(error: BaseException) -> list[dict[str, Any]]:
     """Return the details of pydantic's ValidationError, and nothing for any other exception."""
     is_from_pydantic = type(error).__module__.startswith("pydantic")
     return list(error.errors()) if is_from_pydantic and hasattr(error, "errors") else []

@@ -4,8 +4,11 @@ import inspect
 import logging
 import os
 import threading
+import time
 from collections.abc import Callable
 from typing import Any, Self
+
+from raftreg.client.supervision import log_recovery
 
 log = logging.getLogger("raftreg.client")
 
@@ -54,6 +57,21 @@ class ChangeSubscription:
         self._pid = os.getpid()
         self._lock = threading.Lock()
         self._has_thread = False
+        self._called_at = 0.0  # when the latest call began
+        self._is_stuck = False  # whether that was reported
+
+    def _warn_if_stuck(self, limit_s: float) -> None:
+        """Warn once if a change is waiting for a call that has been running for `limit_s`."""
+        if self._pid != os.getpid():
+            return  # The lock and the call belong to the parent process.
+        with self._lock:
+            if self._is_stuck or not self._has_news or time.monotonic() - self._called_at < limit_s:
+                return
+            self._is_stuck = True
+        log.warning(
+            "The callback for the %s does not return, so it misses changes. Make sure that it cannot block.",
+            self._subject,
+        )
 
     def _notify(self) -> None:
         """Make sure that the callback gets the current value."""
@@ -62,6 +80,7 @@ class ChangeSubscription:
         with self._lock:
             self._has_news = True
             if not self._has_thread:
+                self._called_at = time.monotonic()
                 threading.Thread(target=self._deliver, name=f"raftreg: {self._subject}", daemon=True).start()
                 self._has_thread = True
 
@@ -73,6 +92,11 @@ class ChangeSubscription:
                     self._has_thread = False
                     return
                 self._has_news = False
+                self._called_at = time.monotonic()
+                was_stuck = self._is_stuck
+                self._is_stuck = False
+            if was_stuck:
+                log_recovery(f"The callback for the {self._subject} has recovered.")
             try:
                 value = self._read()
                 if self._delivered is None or not self._is_same(self._delivered, value):

@@ -4,6 +4,7 @@ import asyncio
 import ipaddress
 import logging
 import os
+import socket
 import ssl
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -11,6 +12,7 @@ from dataclasses import replace
 from typing import Any, Final, Protocol
 
 import aiohttp
+from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
 from raftreg.client.errors import Unavailable, Unknown
@@ -47,6 +49,38 @@ ProgramAttempt = asyncio.Task[Reply | NodeFailure]
 
 class _ConnectionPool(Protocol):
     async def close(self) -> None: ...
+
+
+class _Resolver(AbstractResolver):
+    """Resolves the nodes' names. aiohttp's own resolver would wait for a free thread of the application's executor."""
+
+    async def resolve(
+        self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET
+    ) -> list[ResolveResult]:
+        return await run_blocking(self._resolve, host, port, family)
+
+    async def close(self) -> None:
+        pass
+
+    @staticmethod
+    def _resolve(host: str, port: int, family: socket.AddressFamily) -> list[ResolveResult]:
+        results = []
+        for found_family, _, protocol, _, address in socket.getaddrinfo(
+            host, port, family, socket.SOCK_STREAM
+        ):
+            # Unlike `address[0]`, this includes the interface of a link-local IPv6 address.
+            ip_address, _ = socket.getnameinfo(address, socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)
+            results.append(
+                ResolveResult(
+                    hostname=host,
+                    host=ip_address,
+                    port=port,
+                    family=found_family,
+                    proto=protocol,
+                    flags=socket.AI_NUMERICHOST | socket.AI_NUMERICSERV,
+                )
+            )
+        return results
 
 
 class Requests(Sender[ProgramAttempt]):
@@ -279,7 +313,7 @@ class Requests(Sender[ProgramAttempt]):
         self.require_loop()
         if self._session is None:
             self._session = aiohttp.ClientSession(
-                connector=aiohttp.TCPConnector(limit=0),
+                connector=aiohttp.TCPConnector(limit=0, resolver=_Resolver()),
                 timeout=aiohttp.ClientTimeout(total=None, sock_connect=self._connect_s),
                 cookie_jar=aiohttp.DummyCookieJar(),
             )

@@ -4,7 +4,7 @@ import json
 import logging
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from raftreg.client.errors import InvalidSettings
 from raftreg.client.records import Entry
@@ -23,6 +23,9 @@ from raftreg.client.settings_values import untyped
 log = logging.getLogger("raftreg.client")
 
 T = TypeVar("T")
+
+# The application's validation may raise anything. SystemExit would stop the event loop, and all watches with it.
+_VALIDATION_ERRORS: Final = (Exception, SystemExit)
 
 
 @dataclass(frozen=True, repr=False)
@@ -101,7 +104,7 @@ class ValidSettings(Generic[T]):
             return {}
         try:
             return {path: _Setting(key, stored, convert(stored), fields)}
-        except Exception as error:  # A nested model's own validation may raise anything.
+        except _VALIDATION_ERRORS as error:  # A nested model has its own validation.
             self.rejected[key] = _reason(error, [_Setting(key, stored, None, fields)])
             return _with_setting({}, self._in_use, path)
 
@@ -145,7 +148,7 @@ class ValidSettings(Generic[T]):
             folder = self._prefix.removesuffix("/") + "/" if self._prefix else ""
             keys = ", ".join(folder + "/".join(path) for path in missing.paths)
             return f"a valid value is required for {keys}"
-        except Exception as error:  # The application's validation may raise anything, such as AssertionError.
+        except _VALIDATION_ERRORS as error:
             return _reason(error, settings.values())
         if settings != self._in_use or not self.has_value:
             self.value = value
@@ -170,7 +173,7 @@ def _with_setting(settings: _Settings, source: _Settings, path: FieldPath) -> _S
     return others | {path: source[path]} if path in source else others
 
 
-def _reason(error: Exception, settings: Iterable[_Setting]) -> str:
+def _reason(error: BaseException, settings: Iterable[_Setting]) -> str:
     """Describe a validation error. The application's validators may quote a secret, so those are masked."""
     # The text of pydantic's error quotes the whole input. Its details do not.
     details = [
