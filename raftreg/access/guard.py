@@ -1,8 +1,7 @@
 """The registry view of one token. All ACL checks go through it."""
 
-import asyncio
 import hashlib
-from collections.abc import Awaitable, Collection, Coroutine, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Collection, Coroutine, Hashable, Iterable, Sequence
 from functools import partial, wraps
 from inspect import iscoroutinefunction
 from sys import getsizeof
@@ -19,6 +18,7 @@ from raftreg.access.preconditions import (
     owners_of_message,
 )
 from raftreg.access.rules import COMMANDS, LOOKS_UP, MESSAGES, QUERIES, ResultFilter, visible_parts
+from raftreg.access.visibility import filter_rows, filter_rows_now, visible_part
 from raftreg.errors import Denied, Refused
 from raftreg.model.acl_rules import LEVELS
 from raftreg.registry import ReadOptions, ReadResult, Registry, RegistryReader
@@ -34,7 +34,6 @@ from raftreg.versions import PRECONDITIONS
 
 T = TypeVar("T")
 _LAST_WAIT_S: Final = 1.0  # minimum wait of a blocking query whose token is about to expire
-_ROW_BYTES: Final = 8  # memory per visible row: one pointer, since rows are shared
 _CALLBACK_BYTES: Final = 640  # memory of the callbacks that count missing permissions on a cache hit
 _AUTHOR_MAX: Final = 256  # characters of a token's description that each version keeps
 UNKNOWN: Final = "ACL not found"
@@ -52,16 +51,6 @@ SAFE: Final = frozenset(
     # The route's guard or the handler decides who may use these. Events pass through `visible`.
     | {"consensus", "fetches", "membership", "quota", "recent", "state", "validator"}
 )
-
-
-class _FilteredResult:
-    """An ACL-filtered result. It is cached with the full result, for all tokens with the same permissions."""
-
-    __slots__ = ("answer", "lacks")
-
-    def __init__(self, result: ReadResult[Any], missing_permissions: Iterable[RequiredPermission]) -> None:
-        self.answer = result
-        self.lacks = tuple(map(str, missing_permissions))
 
 
 class _Permit:
@@ -280,7 +269,7 @@ class GuardedRegistry(ConditionalRegistry):
             # The write took effect, so its result is filtered by the permissions that allowed it.
             authorizer = Authorizer(self.caller.rights, self.caller.strict)
             whole = decode_outcome(written.value)
-            outcome, _ = await _filter_rows(QUERIES[TransactionRead], authorizer, whole)
+            outcome, _ = await filter_rows(QUERIES[TransactionRead], authorizer, whole)
             self._note(authorizer.lacks)
             if outcome != whole:
                 return Ok(written.index, encode_outcome(cast("TxnOutcome", outcome)))
@@ -358,29 +347,46 @@ class GuardedRegistry(ConditionalRegistry):
             return await self._read(query, replace(options, index=0))
         if missing_permissions:
             result.repeat = None  # missing permissions are counted per request
-        if result_filter.row is None:
+        if result_filter.row is None or result_filter.resources <= self.caller.open:
             return result
+        return await self._filter(result_filter, result)
+
+    async def filtered(self, query: "StateQuery[T]", result: ReadResult[T]) -> ReadResult[T]:
+        """Filter a result that `whole` has read. Tokens that see the same part of it get the same `encodings`."""
+        result_filter, authorizer = self._authorize_query(query)
+        assert not result_filter.by_service, "only `read` checks the queried service"
+        if result_filter.row is None or result_filter.resources <= authorizer.open:
+            return result
+        return await self._filter(result_filter, result)
+
+    async def _filter(self, result_filter: ResultFilter, result: ReadResult[T]) -> ReadResult[T]:
+        while True:
+            authorizer = self._authorizer()
+            visible = await visible_part(result_filter, authorizer, result)
+            self.refresh()  # The token may have changed while a long result was filtered.
+            if self.caller.rights.reads_all_of(authorizer.rights):
+                break
         caller = self.caller
-        if result_filter.resources <= caller.open:
-            return result
-        seen = result.encodings.get(caller.rights)
-        if not isinstance(seen, _FilteredResult):
-            seen = await self._filter_result(result_filter, result)
         # Do not cache for anonymous requests: their missing permissions are counted per client address.
         repeat = result.repeat if caller.secret else None
-        if seen.lacks:
-            note = partial(self._access.missing.note, caller.who, caller.accessor, seen.lacks)
+        if visible.missing:
+            note = partial(self._access.missing.note, caller.who, caller.accessor, visible.missing)
             note()
             if repeat is not None:
                 repeat.note = note
-                repeat.held_bytes += _CALLBACK_BYTES + sum(map(getsizeof, seen.lacks))
-            _audit_hidden(seen.lacks, hides=bool(result.value) and not seen.answer.value)
-        if result_filter.refuses and seen.answer.value is None and result.value is not None:
-            raise Denied(seen.lacks[0])
-        visible = seen.answer
-        filtered = seen.answer.filtered and caller.has_token
-        contact = result.known_leader, result.last_contact_ms
-        return ReadResult(visible.index, visible.value, *contact, visible.encodings, filtered, repeat)
+                repeat.held_bytes += _CALLBACK_BYTES + sum(map(getsizeof, visible.missing))
+            _audit_hidden(visible.missing, hides=bool(result.value) and not visible.value)
+        if result_filter.refuses and visible.value is None and result.value is not None:
+            raise Denied(visible.missing[0])
+        return ReadResult(
+            result.index,
+            visible.value,
+            result.known_leader,
+            result.last_contact_ms,
+            visible.encodings,
+            filtered=visible.is_filtered and caller.has_token,
+            repeat=repeat,
+        )
 
     async def _may_read_service(self, name: str, options: ReadOptions) -> bool:
         """Return whether the token may read the service. A lagging node may not know of the permission yet."""
@@ -388,24 +394,13 @@ class GuardedRegistry(ConditionalRegistry):
             await self._reader.read(Nothing(), DEFAULT_READ)
         return self.may("service", "read", name)
 
-    async def _filter_result(self, result_filter: ResultFilter, result: ReadResult[Any]) -> _FilteredResult:
-        """Filter a result, and cache the filtered copy for all tokens with the same permissions."""
-        authorizer = self._authorizer()
-        value, filtered = await _filter_rows(result_filter, authorizer, result.value)
-        encodings = result.encodings.within(authorizer.rights)
-        visible = ReadResult(result.index, value, encodings=encodings, filtered=filtered)
-        seen = _FilteredResult(visible, authorizer.lacks)
-        rows = len(value) if isinstance(value, tuple | dict) else 1
-        result.encodings.keep(authorizer.rights, seen, rows * _ROW_BYTES)
-        return seen
-
     def local(self, query: "StateQuery[T]") -> QueryResult[T]:
         """Run a query on the local state and filter its result."""
         result_filter, authorizer = self._authorize_query(query)
         found = self._unguarded.local(query)
         if result_filter.row is None or result_filter.resources <= authorizer.open:
             return found
-        value, _ = _filter_rows_now(result_filter, authorizer, found.value)
+        value, _ = filter_rows_now(result_filter, authorizer, found.value)
         self._note(authorizer.lacks)
         if value is None and found.value is not None and result_filter.refuses:
             raise Denied(str(authorizer.lacks[0]))
@@ -500,36 +495,3 @@ class UnknownTokenRegistry(GuardedRegistry):
 
     def _authorizer(self) -> Authorizer:
         raise Refused(self._status, UNKNOWN)
-
-
-async def _filter_rows(rule: ResultFilter, authorizer: Authorizer, value: Any) -> tuple[object, bool]:
-    """Return the visible part of a result, and whether anything was hidden. Yields during long results."""
-    if isinstance(value, TxnOutcome):
-        results, is_filtered = await _filter_rows(replace(rule, form="rows"), authorizer, value.results)
-        return replace(value, results=cast("Any", results)), is_filtered
-    if rule.form == "one" or isinstance(value, Mapping) or not value:
-        return _filter_rows_now(rule, authorizer, value)
-    allowed_rows: list[object] = []
-    assert rule.row is not None
-    count = 0
-    for count, row in enumerate(value if rule.rows is None else rule.rows(authorizer, value), 1):
-        visible = rule.row(authorizer, row)
-        if visible is not None:
-            allowed_rows.append(visible)
-        if count % rule.at_once == 0:
-            await asyncio.sleep(0)
-    return tuple(allowed_rows), len(allowed_rows) < count
-
-
-def _filter_rows_now(rule: ResultFilter, authorizer: Authorizer, value: Any) -> tuple[object, bool]:
-    row = rule.row
-    assert row is not None
-    if rule.form == "one":
-        visible = None if value is None else row(authorizer, value)
-        return visible, visible is None and value is not None
-    rows: Iterable[Any] = value.items() if isinstance(value, Mapping) else value
-    filtered = [row(authorizer, one) for one in (rows if rule.rows is None else rule.rows(authorizer, value))]
-    allowed_rows = [one for one in filtered if one is not None]
-    if isinstance(value, Mapping):
-        return dict(cast("list[tuple[str, object]]", allowed_rows)), len(allowed_rows) < len(filtered)
-    return tuple(allowed_rows), len(allowed_rows) < len(filtered)

@@ -372,6 +372,9 @@ class ResultFilter(FrozenStruct, frozen=True):
     that may read all of those skips filtering. With `by_service`, the result is empty without read on the queried
     service. With `refuses`, hiding a single row is an error. `rows` extracts the rows if they are not simply the
     result's elements. `at_once` rows are filtered per event loop iteration, in a few milliseconds.
+
+    If every read is allowed and `row` does not look at `Authorizer.rights`, it must return the row unchanged. Tokens
+    that may read all names in a result get it without filtering (see `visibility`).
     """
 
     row: Row | None = None
@@ -452,18 +455,25 @@ def _listing(authorizer: Authorizer, keys: Keys) -> Iterator[str | tuple[str, It
     In sort order, the permission changes only where the range of a rule begins or ends. So it is enough to check the
     first key from each of these bounds on, however many keys the folder has.
     """
-    rules = [(as_name(name), is_prefix) for name, is_prefix in authorizer.rights.key_rules()]
-    ends = (end_of(name) if is_prefix else name + b"\0" for name, is_prefix in rules)
-    bounds = sorted({*(name for name, _ in rules), *filter(None, ends)})
+    bounds = None  # A listing without folders needs no rules, so that more tokens share it.
     for name in keys:
         if not keys.is_folder(name):
             yield name
             continue
+        if bounds is None:
+            bounds = _key_rule_bounds(authorizer)
         folder = as_name(name)
         end = end_of(folder)
         stop = len(bounds) if end is None else bisect_left(bounds, end)
         folder_bounds = bounds[bisect_left(bounds, folder) : stop]
         yield name, keys.firsts(folder, (folder, *folder_bounds))
+
+
+def _key_rule_bounds(authorizer: Authorizer) -> list[bytes]:
+    """Return the sorted keys at which the range of a rule begins or ends."""
+    rules = [(as_name(name), is_prefix) for name, is_prefix in authorizer.rights.key_rules()]
+    ends = (end_of(name) if is_prefix else name + b"\0" for name, is_prefix in rules)
+    return sorted({*(name for name, _ in rules), *filter(None, ends)})
 
 
 def _read_key(authorizer: Authorizer, state: State, query: queries.KVGet) -> None:

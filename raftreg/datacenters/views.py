@@ -218,26 +218,25 @@ class MergedRegistry:
     async def _read(self, query: "StateQuery[T]", options: ReadOptions) -> ReadResult[T]:
         own = await self._local.read(query, options)
         others: dict[str, ReadResult[T]] = {}
-        versions = []
         for link in self._parts(query):
             # It may have gone down while another part was filtered.
             if link.is_up and is_recent(link, options.max_stale_s):
-                generation = link.copy.generation
                 view = self._local.over(link.registry)
                 others[link.name] = await view.read(query, ReadOptions("stale"))
-                versions.append((link.name, generation, others[link.name].index))
         parts = [own, *others.values()]
         if own.repeat is not None:
             own.repeat.lasts = False
-        # The local result holds the encoded bodies for the latest versions of the other parts.
-        # Tokens with the same permissions here may have different ones there.
-        key = tuple(versions), self._local.rights
-        cached = cast("tuple[object, Encodings] | None", own.encodings.get(ALL))
+        # The local result holds the encoded bodies for the latest versions of the other parts. Tokens that see the same
+        # here may not do so there. A part has the same `encodings` only while its visible rows are the same.
+        key = tuple((name, part.encodings) for name, part in others.items())
+        is_filtered_there = any(part.filtered for part in others.values())
+        slot = ALL, self._local.rights if is_filtered_there else None
+        cached = cast("tuple[object, Encodings] | None", own.encodings.get(slot))
         if cached is None or cached[0] != key:
             previous = own.encodings if cached is None else cached[1]
             cached = key, own.encodings.within(key)
             cached[1].inherit(previous)
-            own.encodings.keep(ALL, cached)
+            own.encodings.keep(slot, cached)
         return ReadResult(
             sum(part.index for part in parts),
             _merge(own.value, {name: part.value for name, part in others.items()}),

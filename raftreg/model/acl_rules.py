@@ -11,7 +11,9 @@ allows reading its intentions.
 """
 
 import json
-from collections.abc import Hashable, Iterable, Iterator
+from bisect import bisect_left, bisect_right
+from collections.abc import Hashable, Iterable, Iterator, Sequence
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 from raftreg.runtime.lru_cache import bounded_cache
@@ -196,6 +198,11 @@ def _fold_name(resource: str, name: str) -> str:
     return name if resource in _CASE_SENSITIVE else name.lower()
 
 
+def sorted_names(resource: str, names: Iterable[str]) -> list[str]:
+    """Return names as `PermissionSet.unreadable_ranges` needs them."""
+    return sorted(names if resource in _CASE_SENSITIVE else map(str.lower, names))
+
+
 Merged = frozenset[AclRule]
 
 
@@ -285,6 +292,34 @@ class PermissionSet:
                 if level is not None:
                     return level
         return DENY if resource == "acl" else self._default
+
+    def unreadable_ranges(self, resource: str, names: Sequence[str]) -> tuple[int, ...]:
+        """Return the positions in `sorted_names` at which runs of unreadable names begin and end, in turn.
+
+        The result is empty if all names are readable. The end of the list is not included.
+        """
+        if resource in self.open:
+            return ()
+        bounds: list[int] = []
+        for position in self._rule_bounds(resource, names):
+            was_readable = len(bounds) % 2 == 0
+            if bool(self.level(resource, names[position])) != was_readable:
+                bounds.append(position)
+        return tuple(bounds)
+
+    def _rule_bounds(self, resource: str, names: Sequence[str]) -> Iterable[int]:
+        """Return the positions in sorted names at which the level may differ from that of the name before."""
+        prefixes = self._prefixes.get(resource, {})
+        if len(names) <= len(self._exact) + len(prefixes):
+            return range(len(names))
+        positions = {0}
+        for kind, name in self._exact:
+            if kind == resource:
+                positions.update((bisect_left(names, name), bisect_right(names, name)))
+        for prefix in prefixes:
+            end = bisect_right(names, prefix, key=itemgetter(slice(len(prefix))))
+            positions.update((bisect_left(names, prefix), end))
+        return sorted(positions - {len(names)})
 
     def reads_all_of(self, other: "PermissionSet") -> bool:
         """Return True if these rules allow every read that `other` allows. May return false negatives."""

@@ -114,7 +114,8 @@ class ReadOptions(FrozenStruct, frozen=True):
 
     If `index` is positive, the read blocks for up to `wait_s` seconds until the query's index exceeds it. A stale read
     becomes a default read if the last leader contact is older than `max_stale_s`. `min_index` waits until this node has
-    applied that many commands. `sharing` is notified when blocking starts and ends.
+    applied that many commands. `sharing` is notified when blocking starts and ends. `may_be_paced` lets a blocking
+    query wait a little longer while a large result keeps changing (see `pacing`).
     """
 
     mode: ReadMode = "default"
@@ -124,6 +125,7 @@ class ReadOptions(FrozenStruct, frozen=True):
     min_index: int = 0
     sharing: Sharing | None = None
     permit: Permit | None = None
+    may_be_paced: bool = False
 
 
 class Encodings:
@@ -181,6 +183,10 @@ class Encodings:
         """Cache a body while the result is current. `size` is its size in bytes if it is not a `bytes` object."""
         self._cached[key] = body
         self._charge(_key_size(key) + (len(body) if isinstance(body, bytes) else size))
+
+    def charge(self, key: Hashable, size: int) -> None:
+        """Count the memory of an entry that was added to a cached object."""
+        self._charge(_key_size(key) + size)
 
     def share(self, key: Hashable, body: object) -> None:
         """Share a body with identical requests, for as long as one of them holds a reference to it."""

@@ -58,6 +58,14 @@ async def grant(node: Node, rules: str) -> GuardedRegistry:
     return node.context.access.enter(SECRET, "")
 
 
+async def token_with(node: Node, name: str, rules: str) -> str:
+    """Create a further token with a policy of its own, and return its secret. `name` is its accessor ID."""
+    secret = f"{name:->36}"
+    await node.registry.write(PolicyPut(AclPolicy(name, name, rules=rules), is_new=True))
+    await node.registry.write(TokenPut(AclToken(name, secret, name, (name,)), is_new=True))
+    return secret
+
+
 def rule(kind: str, name: str, access: str = "write") -> str:
     """One rule in HCL."""
     return f'{kind} "{name}" {{ policy = "{access}" }}\n'

@@ -15,7 +15,7 @@ from raftreg.state.commands import KVOperand, LevelRaise, Transaction, TxnOperat
 from raftreg.state.features.acl import AclModeSet
 from raftreg.state.queries import KVKeys, ServiceHealth
 from raftreg.versions import LEVEL_MAX
-from tests.access.populated_node import SECRET, grant, rule
+from tests.access.populated_node import SECRET, grant, rule, token_with
 from tests.access.test_tables import ADMIN, close, guarded
 from tests.api.in_process import Node, run
 from tests.asynchronous import async_test
@@ -169,19 +169,24 @@ async def test_a_repeated_request_gets_its_first_result(node: Node):
 
 
 def test_cache_of_filtered_lists_is_bounded(monkeypatch):
-    """Each set of permissions has its own list."""
-    monkeypatch.setattr(read_cache, "_ENCODED_MAX", 4000)
+    """Each visible part has its own list. The limit has room for the names of the keys and for two long lists."""
+    monkeypatch.setattr(read_cache, "_ENCODED_MAX", 120_000)
 
     async def scenario(node: Node) -> None:
         guarded(node)
         await close(node)
         steps = tuple(TxnOperation("set", kv=KVOperand(f"a/{number}")) for number in range(1000))
         await node.registry.write(Transaction(steps))
-        for prefix, is_kept in (("a/1", True), ("a/", False)):
-            await grant(node, rule("key_prefix", prefix, "read") + rule("key", "b", "deny"))
-            whole = await node.registry.read(KVKeys("a/"))
-            seen = await node.context.access.enter(SECRET, "").read(KVKeys("a/"))
-            assert len(seen.value) == (111 if is_kept else 1000)
+        secrets = [
+            await token_with(
+                node, f"t{number}", rule("key_prefix", "a/") + rule("key", f"a/{number}", "deny")
+            )
+            for number in range(3)
+        ]
+        whole = await node.registry.read(KVKeys("a/"))
+        for secret, is_kept in zip(secrets, (True, True, False), strict=True):
+            seen = await node.context.access.enter(secret, "").read(KVKeys("a/"))
+            assert 999 == len(seen.value)
             again = await node.registry.read(KVKeys("a/"))
             assert is_kept == (again.encodings is whole.encodings)
 
