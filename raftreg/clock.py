@@ -31,6 +31,7 @@ def with_rests(pieces: Iterable[T]) -> Iterator[T]:
 
 
 stopwatch = time.perf_counter  # high-resolution seconds, for measuring how long the event loop was blocked
+cpu_stopwatch = time.thread_time  # the same in CPU time, which does not count while other processes run
 
 
 class Clock(Protocol):

@@ -13,6 +13,7 @@ from raftreg.formats.json_text import json_bytes as json_bytes
 from raftreg.http.large_json import LIST, Frame, LargeBody
 from raftreg.http.message import Response
 from raftreg.registry import ReadResult
+from raftreg.registry.read_cache import Encodings
 from raftreg.state.commands import Ok
 
 FOUND = "X-Raftreg-Found"
@@ -97,25 +98,49 @@ def rows_response(
     headers = index_headers(options, answer, effective=effective)
     headers["Content-Type"] = JSON_TYPE
     key = ("json", options.pretty, options.filter, variant)
-    return shared_response(answer, key, headers, lambda: LargeBody(rows(), frame, pretty=options.pretty))
+
+    def create() -> LargeBody:
+        return LargeBody(rows(), frame, pretty=options.pretty)
+
+    return shared_response(answer, key, headers, create, is_watched=options.read.index > 0)
 
 
 def shared_response(
-    result: ReadResult[Any], key: Hashable, headers: dict[str, str], create: Callable[[], LargeBody]
+    result: ReadResult[Any],
+    key: Hashable,
+    headers: dict[str, str],
+    create: Callable[[], LargeBody],
+    *,
+    is_watched: bool = False,
 ) -> Response:
-    """Return a body that may be large. It is created, and compressed if it is large, once per result and key."""
-    cached = result.encodings.get(key)
-    if isinstance(cached, LargeBody):
-        return Response(200, headers, large=cached)
-    if not isinstance(cached, bytes):
-        large = create()
-        cached = large.begin()
-        if cached is None:
-            result.encodings.share(key, large)
-            large.on_complete = partial(result.encodings.keep, key, large)
-            return Response(200, headers, large=large)
-        result.encodings.keep(key, cached)
-    return Response(200, headers, cached, repeat=result.repeat)
+    """Return a body that may be large. It is created, and compressed if it is large, once per result and key.
+
+    `is_watched` is for a blocking query. Other watchers follow at once, and each would need a task to wait for it.
+    """
+    body = result.encodings.get(key)
+    if not isinstance(body, bytes | LargeBody):
+        body = _begin_body(result.encodings, key, create(), is_watched=is_watched)
+    if isinstance(body, LargeBody):
+        return Response(200, headers, large=body, repeat=result.repeat)
+    return Response(200, headers, body, repeat=result.repeat)
+
+
+def _begin_body(
+    encodings: Encodings, key: Hashable, large: LargeBody, *, is_watched: bool
+) -> bytes | LargeBody:
+    """Encode the first rows, and make the body available to other requests."""
+    small = large.begin()
+    if small is not None:
+        encodings.keep(key, small)
+        return small
+    if is_watched:
+        large.encode_if_cheap()
+    encodings.share(key, large)
+    if large.is_complete:
+        encodings.keep(key, large, large.size)
+    else:
+        large.on_complete = partial(encodings.keep, key, large)
+    return large
 
 
 def local_rows_response(rows: Iterable[object], *, frame: Frame = LIST, pretty: bool = False) -> Response:

@@ -110,6 +110,14 @@ class ResponseBudget:
         self._count(transfer, body.size)
         return ResponseChunks(chunks, transfer)
 
+    def hold_shared(
+        self, body: LargeBody, chunks: Sequence[bytes], connection: ClientConnection | None
+    ) -> ResponseChunks:
+        """Count one more client of a complete body. Its memory counts once for all of them."""
+        transfer = Transfer(cast("asyncio.Transport", connection), 0, body=body)
+        self._count(transfer, body.size)
+        return ResponseChunks(chunks, transfer)
+
     def hold(self, chunks: Sequence[bytes], connection: ClientConnection | None) -> ResponseChunks:
         """Count a body that its handler has built."""
         if isinstance(chunks, ResponseChunks):

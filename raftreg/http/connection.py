@@ -373,7 +373,10 @@ class HttpConnection(asyncio.Protocol):
         self._shared_wait = None
         is_for_client = wait.is_for is None or wait.is_for(self._transport)
         if wait.answer is not None and wait.count is not None and is_for_client:
-            self._send(wait.answer)
+            if isinstance(wait.answer, bytes):
+                self._send(wait.answer)
+            else:
+                self._wait(wait.answer(self._transport))
             wait.count(0.0)
         else:
             self._run(replace(self._request, has_waited=True))
@@ -428,8 +431,11 @@ class HttpConnection(asyncio.Protocol):
 
     def _end_wait(self) -> None:
         """Clear the pending request, and wake the requests that joined it."""
-        shared = self._own_wait
         self._pending_response = None
+        self._release_members()
+
+    def _release_members(self) -> None:
+        shared = self._own_wait
         self._own_wait = None
         if shared is not None:
             shared.finish()
@@ -445,6 +451,7 @@ class HttpConnection(asyncio.Protocol):
         try:
             response = await pending.result()
             if not isinstance(response, bytes):
+                self._release_members()  # They must not wait for this client, which may read slowly.
                 await self._send_chunks(cast("ResponseChunks", response))
                 response = b""
         except ConnectionError:

@@ -10,7 +10,7 @@ import zlib
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final, cast
 
-from raftreg.clock import stopwatch
+from raftreg.clock import cpu_stopwatch, stopwatch
 from raftreg.errors import Overloaded
 from raftreg.formats.json_text import json_bytes
 from raftreg.runtime.event_loop import JobScheduler
@@ -23,6 +23,8 @@ LARGE_ROW_BYTES: Final = 256 * 1024  # one such row makes a body large
 AT_ONCE: Final = 2  # chunks to encode before yielding
 _JOINED_BYTES: Final = 256 * 1024  # chunks are joined up to this size, to save writes
 _STEP_BUDGET_S: Final = 0.001
+_AT_ONCE_BUDGET_S: Final = 0.004  # CPU time for `encode_if_cheap`; enough for 1,000 rows that are cached
+_AT_ONCE_BYTES: Final = 512 * 1024  # about 700 instances, which take 3 ms to compress
 _GZIP_LEVEL: Final = 1
 _GZIP_WINDOW: Final = 31  # selects the gzip container
 
@@ -76,14 +78,16 @@ class LargeBody:
         self._chunks = FreedInSteps()
         self._encoding: asyncio.Future[None] | None = None
         self._compressing: asyncio.Future[FreedInSteps] | None = None
+        self._compressed: FreedInSteps | None = None
         self._waiting = 0
+        self.is_complete = False  # whether all rows are encoded
         self.size = 0  # bytes encoded so far
         self.on_complete: Callable[[int], None] | None = None  # called once with the size
 
     @property
     def has_begun(self) -> bool:
         """Whether another request is encoding the rest, or has done so."""
-        return self._encoding is not None
+        return self._encoding is not None or self.is_complete
 
     def begin(self) -> bytes | None:
         """Return the whole body if it is small, else None."""
@@ -93,6 +97,27 @@ class LargeBody:
             if self.size >= LARGE_ROW_BYTES:
                 break
         return None
+
+    def encode_if_cheap(self) -> None:
+        """Encode the rest now, or as much as a few milliseconds allow.
+
+        Call it after `begin`, and before other requests can get the body, because an error leaves it incomplete.
+        """
+        deadline = cpu_stopwatch() + _AT_ONCE_BUDGET_S
+        while self.size < _AT_ONCE_BYTES and cpu_stopwatch() < deadline:
+            if not self._advance():
+                self.is_complete = True
+                return
+
+    def chunks_now(self, *, compressed: bool) -> Sequence[bytes] | None:
+        """Return what `complete` would, or None if that requires waiting."""
+        if not self.is_complete:
+            return None
+        if not compressed:
+            return self._chunks
+        if self._compressed is None and self._compressing is None and self.size <= _AT_ONCE_BYTES:
+            self._compressed = _compress(self._chunks)
+        return self._compressed
 
     async def complete(
         self,
@@ -104,18 +129,22 @@ class LargeBody:
         """Return the whole body in chunks, gzipped if `compressed`. `run` replaces `turns.run`."""
         self._waiting += 1
         try:
-            if self._encoding is None:
-                self._encoding = asyncio.ensure_future((run or turns.run)(self._advance))
-            await asyncio.shield(self._encoding)
+            if not self.is_complete:
+                if self._encoding is None:
+                    self._encoding = asyncio.ensure_future((run or turns.run)(self._advance))
+                await asyncio.shield(self._encoding)
+                self.is_complete = True
             if self.on_complete is not None:
                 callback = self.on_complete
                 self.on_complete = None
                 callback(sum(map(len, self._chunks)))
             if not compressed:
                 return self._chunks
-            if self._compressing is None:
-                self._compressing = asyncio.ensure_future(asyncio.to_thread(_compress, self._chunks))
-            return await asyncio.shield(self._compressing)
+            if self._compressed is None:
+                if self._compressing is None:
+                    self._compressing = asyncio.ensure_future(asyncio.to_thread(_compress, self._chunks))
+                self._compressed = await asyncio.shield(self._compressing)
+            return self._compressed
         finally:
             self._waiting -= 1
             if not self._waiting and self._encoding is not None and _is_unfinished(self._encoding):
@@ -207,7 +236,7 @@ def _is_unfinished(making: asyncio.Future[None]) -> bool:
 
 
 def _compress(chunks: Sequence[bytes]) -> FreedInSteps:
-    """Compress the chunks into one chunked gzip stream. Call it in a worker thread."""
+    """Compress the chunks into one chunked gzip stream. Above `_AT_ONCE_BYTES`, call it in a worker thread."""
     packer = zlib.compressobj(_GZIP_LEVEL, zlib.DEFLATED, _GZIP_WINDOW)
     packed = [packer.compress(chunk) for chunk in chunks]
     return FreedInSteps([*filter(None, packed), packer.flush()])

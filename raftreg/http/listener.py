@@ -38,6 +38,7 @@ from raftreg.http.message import (
 from raftreg.http.priorities import may_monitor_lock, may_shed
 from raftreg.http.proxies import TrustedProxies
 from raftreg.http.response_cache import CachedResponse, ResponseCache
+from raftreg.http.shared_waits import AT_ONCE
 from raftreg.http.tls_listener import TlsListener
 from raftreg.runtime.event_loop import JobScheduler, wait_for_slot
 from raftreg.runtime.memory import drop_tracebacks
@@ -53,6 +54,8 @@ _GZIP_MAX = 1024 * 1024  # bytes of body that the event loop compresses in one s
 _GZIP_LEVEL = 1
 # The compressed form of bodies up to this size is cached for other clients.
 _GZIP_CACHED_MAX = 256 * 1024
+# A watcher's response up to this size, as sent, is written in one step. A slow client then holds no more than a chunk.
+_ONE_WRITE_MAX = 256 * 1024
 _MEDIUM_MAX = 1024 * 1024  # responses up to this size (about 1,400 instances) pause less often
 _MEDIUM_BETWEEN_PAUSES = 64  # chunks between pauses; more would increase write latency
 BODY_PAUSE_S = 30.0  # timeout between two chunks of a request body
@@ -233,12 +236,14 @@ class Listener:
         generation = self._cache.generation
         request = self._request_for_handler(plain, connection)
         response = await self._handler(request)
-        if response.large is not None:
-            response = await self._finish_body(request, response, response.large, plain.whole)
-        assert response.stream is None
         lines = (
             _v1_headers(self._policy(), self.cluster_id()) if plain.target[:4] == "/v1/" else _SERVER_HEADERS
         )
+        if response.large is not None:
+            if plain.shared is not None or plain.has_waited:
+                return await self._respond_to_watcher(plain, request, response, response.large, lines)
+            response = await self._finish_body(request, response, response.large, plain.whole)
+        assert response.stream is None
         if (chunks := response.pieces) is not None:
             first = head(response.status, response.headers, sum(map(len, chunks)), lines=lines)
             held_chunks = self._responses.hold(chunks, connection)
@@ -246,6 +251,34 @@ class Listener:
             return held_chunks
         body = response.body if len(response.body) < GZIP_MIN else _encode_body(request, response)
         return self._encode_and_share(plain, response, body, lines, generation)
+
+    async def _respond_to_watcher(
+        self, plain: RawRequest, request: Request, response: Response, large: LargeBody, lines: str
+    ) -> EncodedResponse:
+        """Encode the large response to a blocking query, and give it to the requests that joined."""
+        generation = self._cache.generation
+        chunks = large.chunks_now(compressed=_choose_encoding(request, response))
+        if chunks is None:
+            response = await self._finish_body(request, response, large, plain.whole)
+            chunks = response.pieces
+            if not isinstance(chunks, ResponseChunks):  # an error
+                return self._encode_and_share(plain, response, response.body, lines, generation)
+            try:
+                await wait_for_slot(AT_ONCE)  # All watchers of this body have resumed in the same iteration.
+            finally:
+                self._budgets.responses.remove(chunks.transfer)
+            if generation != self._cache.generation:  # The ACLs may have changed, so the others check again.
+                response.repeat = None
+        size = sum(map(len, chunks))
+        if size <= _ONE_WRITE_MAX:
+            return self._encode_and_share(plain, response, b"".join(chunks), lines, generation)
+        first = head(response.status, response.headers, size, lines=lines)
+        for_client = partial(self._responses.hold_shared, large, (first, *chunks))
+        if plain.shared is not None and response.repeat is not None and response.count is not None:
+            plain.shared.answer = for_client
+            plain.shared.count = response.count
+            plain.shared.is_for = response.repeat.is_for
+        return for_client(request.connection)
 
     def _request_for_handler(self, plain: RawRequest, connection: ClientConnection | None) -> Request:
         """Parse a request of the fast path. One that has already waited in a shared query must not block again."""
@@ -375,10 +408,7 @@ class Listener:
 
         `line` is the request line as the client sent it.
         """
-        compressed = _accepts_gzip(request.headers.get("Accept-Encoding", ""))
-        response.headers["Vary"] = "Accept-Encoding"
-        if compressed:
-            response.headers["Content-Encoding"] = "gzip"
+        compressed = _choose_encoding(request, response)
         try:
             if may_shed(line, self._budgets.queues.is_locked):
                 await self._budgets.queues.wait(
@@ -524,6 +554,15 @@ def encode_whole(
         f"HTTP/1.1 {'200 OK' if status == 200 else '404 Not Found'}\r\n{_v1_headers(policy, cluster_id)}{fields}"
         f"Date: {web.rfc822_formatted_time()}\r\nContent-Length: {len(body)}\r\n\r\n"
     ).encode() + body
+
+
+def _choose_encoding(request: Request, response: Response) -> bool:
+    """Return whether to gzip a large body, and set the matching headers."""
+    compressed = _accepts_gzip(request.headers.get("Accept-Encoding", ""))
+    response.headers["Vary"] = "Accept-Encoding"
+    if compressed:
+        response.headers["Content-Encoding"] = "gzip"
+    return compressed
 
 
 def _encode_body(request: Request, response: Response) -> bytes:

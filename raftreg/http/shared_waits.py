@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
+from raftreg.http.body_limits import ResponseChunks
 from raftreg.registry.read_cache import Freshness, ReadMode
 from raftreg.runtime.event_loop import fan_out
 
@@ -51,7 +52,8 @@ class SharedWait:
         self._mode: ReadMode = "default"
         self._cancel: Callable[[], object] | None = None  # set once the first client has disconnected
         self.least_s = 0.0  # the requested wait time, without jitter
-        self.answer: bytes | None = None  # None if the response cannot be shared
+        # The response, or for a large one a function that returns a client's chunks. None if it cannot be shared.
+        self.answer: bytes | Callable[[Any], ResponseChunks] | None = None
         self.is_for: Callable[[Any], bool] | None = None  # which clients may get the response
         self.count: Callable[[float], object] | None = None  # records metrics for each member
 

@@ -2,13 +2,16 @@
 
 import asyncio
 import base64
+import gzip
 
 import pytest
 
+from raftreg.api.endpoints import kv
+from raftreg.api.registry_calls import read
 from raftreg.clock import SystemClock
 from raftreg.config import load
 from raftreg.model.acl import MANAGEMENT, AclPolicy, AclToken
-from raftreg.state.commands import KVSet, LevelRaise
+from raftreg.state.commands import KVOperand, KVSet, LevelRaise, Transaction, TxnOperation
 from raftreg.state.features.acl import AclModeSet, PolicyPut, TokenPut
 from raftreg.tls.server import ServedCertificate
 from raftreg.versions import LEVEL_MAX
@@ -257,3 +260,43 @@ def test_name_that_leaves_the_certificate_gets_no_cached_or_shared_response(tmp_
         assert b" 403 " in await leader.ask(wait, second)
 
     run(scenario, certificate=certificate)
+
+
+def body_of(response):
+    """Return the body of a response, or None until it is complete."""
+    head, _, body = response.partition(b"\r\n\r\n")
+    if f"Content-Length: {len(body)}\r\n".encode() not in head + b"\r\n":
+        return None
+    return gzip.decompress(body) if b"Content-Encoding: gzip" in head else body
+
+
+@pytest.mark.parametrize("encoding", ["gzip", "identity"])
+@pytest.mark.parametrize("value_size", [10, 3000, 6000], ids=["one write", "chunks", "encoded in steps"])
+def test_watchers_of_a_large_result_share_one_response(monkeypatch, value_size, encoding):
+    """The first client does not read, which must not delay the others."""
+    reads = []
+
+    async def counting(context, options, query):
+        reads.append(query)
+        return await read(context, options, query)
+
+    async def scenario(cluster, leader, follower):
+        keys = (TxnOperation("set", kv=KVOperand(f"b/{number}", bytes(value_size))) for number in range(100))
+        index = (await leader.registry.write(Transaction(tuple(keys)))).index
+        first, *others = await clients(leader, 5)
+        monkeypatch.setattr(kv, "read", counting)
+        for client in (first, *others):
+            client.say(get(f"/v1/kv/b/?recurse&index={index}", f"Accept-Encoding: {encoding}"))
+        await until(lambda: leader.answers.waits.members == 4)
+        first._protocol.pause_writing()
+        await leader.registry.write(KVSet("b/new", b""))
+        await until(lambda: all(body_of(client.answers) for client in others))
+        assert 1 == len(reads)
+        first._protocol.resume_writing()
+        leader.other.answers = b""
+        leader.other.say(get("/v1/kv/b/?recurse"))
+        await until(lambda: body_of(first.answers) and body_of(leader.other.answers))
+        assert {body_of(leader.other.answers)} == {body_of(client.answers) for client in (first, *others)}
+        await until(lambda: leader.known._budgets.responses.used == 0)
+
+    run(scenario)
