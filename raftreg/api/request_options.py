@@ -82,6 +82,7 @@ def _read_options(context: LookupContext | None, query: HttpQuery, minimum: str)
         wait_s=wait_s if index else 0.0,
         max_stale_s=_parse_max_stale(query.get("max_stale")),
         min_index=_parse_index(minimum, "Invalid min-index"),
+        may_be_paced=index > 0 and not minimum,
     )
     cached = "cached" in query
     depends = cached or "near" in query

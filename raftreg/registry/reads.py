@@ -24,6 +24,7 @@ from raftreg.consensus import Consensus, QuickStatus
 from raftreg.errors import NoLeader, Refused, Removed, copy_error
 from raftreg.registry.leader_rpc import LeaderChanges
 from raftreg.registry.member_advice import NOT_CAUGHT_UP, REMOVAL_POLL_S, LeaderContact, check_not_removed
+from raftreg.registry.pacing import Pacer
 from raftreg.registry.read_cache import CachedRead, Encodings, ReadMode, ReadOptions, ReadResult, ResultCache
 from raftreg.registry.replica import EVERY_COMMAND, Replica
 from raftreg.registry.watch import BESIDE, Waiter
@@ -230,6 +231,7 @@ class Reader:
         self._clock = clock
         self._timeout_s = timeout_s
         self._results = ResultCache(replica.state)
+        self._pacer = Pacer(replica.watch)
         self.standing = LeaderContact(consensus, clock, timeout_s)
         self._rounds = {
             confirm: ReadRounds(consensus, changes, confirm, timeout_s, self.standing)
@@ -265,7 +267,7 @@ class Reader:
         else:
             leased = None if confirm else self._find_leased(query)
             found, encodings = leased if leased is not None else await self._find_fresh(query, confirm)
-        if options.index > 0 and found.index <= options.index:
+        if options.index > 0 and (found.index <= options.index or self._pause_for(query, options)):
             del found, encodings  # do not pin a result in memory while blocking
             found, encodings = await self._block(query, options)
             if found.index <= options.index and not stale and not self.stopping:
@@ -353,10 +355,8 @@ class Reader:
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + options.wait_s
-        topics = query.topics()
         permit = options.permit
-        if permit is not None and permit.topic is not None:
-            topics = (*topics, permit.topic)
+        permit_topics = () if permit is None or permit.topic is None else (permit.topic,)
         # Identical requests may join this wait, unless it has conditions on freshness that they would have to repeat.
         sharing = options.sharing if not options.min_index and options.max_stale_s is None else None
         if sharing is not None:
@@ -365,15 +365,22 @@ class Reader:
             while True:
                 found, encodings = self._results.find(query)
                 have_permissions_changed = permit is not None and not permit.is_current()
-                if found.index > options.index or self.stopping or have_permissions_changed:
+                if self.stopping or have_permissions_changed:
                     return found, encodings
-                beside = self._sibling_topic(query, found)
+                if found.index <= options.index:
+                    topics = query.topics() + self._sibling_topic(query, found)
+                elif pause := self._pause_for(query, options):
+                    topics = (pause,)
+                else:
+                    if options.may_be_paced:
+                        self._pacer.note_sent(query, found)
+                    return found, encodings
                 del found, encodings  # as in `read`
                 if options.mode != "stale":
                     check_not_removed(self._consensus)
                     self.standing.check_not_cut_off()
                     self._schedule_removal_check()
-                waiter = self._watch.register(topics + beside)
+                waiter = self._watch.register(topics + permit_topics)
                 try:
                     if not await self._await_change(waiter, deadline):
                         return self._results.find(query)
@@ -382,6 +389,9 @@ class Reader:
         finally:
             if sharing is not None:
                 sharing.end()
+
+    def _pause_for(self, query: "StateQuery[T]", options: ReadOptions) -> Topic | None:
+        return self._pacer.pause_for(query, options.index) if options.may_be_paced else None
 
     def _sibling_topic(self, query: "StateQuery[T]", found: QueryResult[T]) -> tuple[Topic, ...]:
         """Return the further topic of a query for a prefix without keys: a write beside it ends the wait, as in Consul.
