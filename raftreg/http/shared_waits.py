@@ -6,10 +6,9 @@ remains. All members get the same response; if it cannot be shared, each member 
 """
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from raftreg.http.body_limits import ResponseChunks
 from raftreg.registry.read_cache import Freshness, ReadMode
 from raftreg.runtime.event_loop import fan_out
 
@@ -53,7 +52,7 @@ class SharedWait:
         self._cancel: Callable[[], object] | None = None  # set once the first client has disconnected
         self.least_s = 0.0  # the requested wait time, without jitter
         # The response, or for a large one a function that returns a client's chunks. None if it cannot be shared.
-        self.answer: bytes | Callable[[Any], ResponseChunks] | None = None
+        self.answer: bytes | Callable[[Any], Sequence[bytes]] | None = None
         self.is_for: Callable[[Any], bool] | None = None  # which clients may get the response
         self.count: Callable[[float], object] | None = None  # records metrics for each member
 
