@@ -138,6 +138,8 @@ def _reacts(program, outcome, fault):
         return None
     if not any(re.search(fault.cause, line, re.IGNORECASE) for line in _warnings(program)):
         return f'no warning matches "{fault.cause}"'
+    if not any(program.warns_about in line for line in _warnings(program)):
+        return f'no warning contains "{program.warns_about}"'
     if program.is_healthy():
         return "health() reports no problem"
     return None

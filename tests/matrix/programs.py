@@ -28,6 +28,9 @@ class Program:
     needs = ()  # third-party programs
     can_fork = False
     watches = 1  # An outage causes at most one warning for each.
+    warns_about = (
+        ""  # is part of one warning in each outage; for a program with watches that other rows cover too
+    )
     last_words = None  # matches its log if it has to end
 
     def __init__(self, row, deployment):
@@ -217,6 +220,7 @@ class RunMesh(Program):
 
     needs = ("envoy",)
     watches = 2  # the registration and the sidecar
+    warns_about = "The sidecar"
 
     def command(self):
         (self._inbound,) = free_ports(1)
