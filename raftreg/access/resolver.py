@@ -296,8 +296,8 @@ class AclResolver:
             self._catch_up_task.cancel()
 
     def policy(self) -> str:
-        """Return the default policy: "allow" or "deny"."""
-        return "deny" if self.mode == "deny" else "allow"
+        """Return the default policy: "allow" or "deny", or "off" while ACLs are disabled."""
+        return self.mode
 
     def minimum(self) -> AclMode:
         """Return the strictest minimum ACL mode that any member has registered."""

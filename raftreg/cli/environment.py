@@ -30,10 +30,13 @@ def find_token(environ: Mapping[str, str] = os.environ) -> TokenSource:
     raises CommandFailed, without revealing the value.
     """
     file = _given_file()
+    source: TokenSource | None = None
 
     def token() -> str:
+        nonlocal source
         try:
-            return token_source(None, environ, file)()
+            source = source or token_source(None, environ, file)
+            return source()
         except ConfigError as error:
             raise CommandFailed(str(error)) from None
 

@@ -290,9 +290,23 @@ def _run_commands(lines: "queue.SimpleQueue[bytes]", command: str) -> None:
         with suppress(queue.Empty):
             while (left_s := end - clock.now()) > 0:
                 burst.append(lines.get(timeout=min(_DEBOUNCE_S, left_s)))
-        code = subprocess.run(command, shell=True, input=b"".join(burst), check=False).returncode
+        code = _run_until_started(command, b"".join(burst))
         if code:
             output.warn(f"the command exited with code {code}")
+
+
+def _run_until_started(command: str, changes: bytes) -> int:
+    """Return the command's exit code. A shell that cannot start, as for lack of memory, is tried again."""
+    state = CommandWatchState("program that --exec notifies")
+    while True:
+        try:
+            code = subprocess.run(command, shell=True, input=changes, check=False).returncode
+        except OSError as error:
+            state.fail(f"The command cannot be started: {error.strerror}")
+            threading.Event().wait(_PAUSE_MAX_S)
+        else:
+            state.confirm()
+            return code
 
 
 # The first of these fields that is present identifies the record.

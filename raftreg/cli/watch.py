@@ -102,6 +102,8 @@ def watch(
                     output.warn(
                         f"The command exited with code {code}, so a rollout of these values will not advance."
                     )
+                elif code:
+                    output.warn(f"The command exited with code {code}. It runs again at the next change.")
 
 
 def _deliver(command: Sequence[str], index: int, text: str) -> int:

@@ -1,6 +1,7 @@
 """Follows a query with blocking queries, and tells rows that were deleted from rows that are hidden or lost."""
 
 import asyncio
+import math
 from collections.abc import AsyncGenerator, Callable, Hashable, Iterable
 from dataclasses import dataclass, replace
 from typing import Any, Final
@@ -42,9 +43,7 @@ async def responses(requests: Requests, request: RegistryRequest, state: WatchSt
         except RaftregError as error:
             index = 0
             state.fail(error, grace_s=grace_s)
-            if isinstance(error, Refused) and not isinstance(error, Denied):
-                # Another node may not have the fault, or may be newer.
-                requests.nodes.failed(requests.nodes.in_order()[0])
+            leave_node_after(requests, error)
             await requests.watches.pause()
             continue
         is_unchanged = reply.index == index
@@ -59,6 +58,12 @@ async def responses(requests: Requests, request: RegistryRequest, state: WatchSt
                 await asyncio.sleep(clock.uniform(0.1, 0.5))
 
 
+def leave_node_after(requests: Requests, error: RaftregError) -> None:
+    """Prefer another node after a rejection, because it may not have the fault, or may be newer."""
+    if isinstance(error, Refused) and not isinstance(error, Denied):
+        requests.nodes.failed(requests.nodes.in_order()[0])
+
+
 async def _next_response(requests: Requests, request: RegistryRequest, index: int) -> Reply:
     """Run a blocking query on `index`. If that is 0 or the node fails, read from any node without blocking."""
     reply = await requests.watch_once(request, index) if index else None
@@ -68,7 +73,7 @@ async def _next_response(requests: Requests, request: RegistryRequest, index: in
 
 def may_be_filtered(requests: Requests, reply: Reply) -> bool:
     """Return whether ACLs may have removed rows. Nodes do not reveal that to the anonymous token."""
-    return reply.is_filtered or (reply.denies_by_default and not requests.has_token)
+    return reply.is_filtered or (reply.has_acls and not requests.has_token)
 
 
 async def missing_permissions(requests: Requests, permissions: Iterable[str]) -> set[str]:
@@ -134,6 +139,11 @@ class FollowedRows:
         self._last_visible: Row | None = None
         self._lost: set[Hashable] = set()
         self._refilling_since: float | None = None
+
+    @property
+    def retains_lost_rows(self) -> bool:
+        """Whether a lost row stays in use however many other rows the new cluster has."""
+        return math.isinf(self._kind.refill_s)
 
     def assume(self, body: bytes, cluster_id: str) -> bool:
         """Begin with a response that an earlier program got from that cluster. Returns whether it is valid."""

@@ -163,7 +163,7 @@ class CachedWatch:
             latest = self._latest
             if latest is not None and latest is not latest_when_sent and reply.index < latest.index:
                 return  # A concurrent request has brought a newer result.
-            if not self.has_data and reply.body.strip() in (b"", b"[]"):
+            if not self.has_data and await self._may_lack_lost_rows(reply):
                 # The disk cache shows whether the data was lost with its cluster.
                 await self._assume_stored()
             self._latest = await self._rows.update(reply)
@@ -172,6 +172,12 @@ class CachedWatch:
                 await self._apply_rows()
             self._rows.report(self.state)
             self._wakeup.notify()
+
+    async def _may_lack_lost_rows(self, reply: Reply) -> bool:
+        """Return whether a first response may lack rows that a running program would have retained."""
+        if reply.body.strip() in (b"", b"[]"):
+            return True
+        return self._rows.retains_lost_rows and await self._stored_cluster_id() not in ("", reply.cluster_id)
 
     async def _apply_rows(self) -> None:
         rows = self._rows.rows

@@ -203,7 +203,7 @@ def token_source(
         return partial(_fixed_token, _valid_token(token, "token=") if token else "")
     file, variable = token_place(environ, file)
     if file:
-        return partial(_read, file)
+        return _TokenFile(file)
     return partial(_fixed_token, _valid_token(environ[variable], variable) if variable else "")
 
 
@@ -224,6 +224,21 @@ def token_place(environ: Mapping[str, str], file: str | None = None) -> tuple[st
     return "", ""
 
 
+class _TokenFile:
+    """A function that reads the token from a file."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._token = ""
+
+    def __call__(self) -> str:
+        text = _read(self._name)
+        # A file that is rewritten in place, as by a shell's `>`, is empty until the new token is there.
+        if text or not self._token:
+            self._token = _valid_token(text, self._name)
+        return self._token
+
+
 def _read(name: str) -> str:
     try:
         content = Path(name).expanduser().read_bytes()
@@ -233,7 +248,7 @@ def _read(name: str) -> str:
         raise ConfigError(f"{masked(name)} cannot be read: {why}") from None
     # Windows editors add a byte order mark, and PowerShell writes UTF-16.
     is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return _valid_token(content.decode("utf-16" if is_utf16 else "utf-8-sig", "replace"), name)
+    return content.decode("utf-16" if is_utf16 else "utf-8-sig", "replace")
 
 
 def _valid_token(text: str, source: str) -> str:

@@ -10,7 +10,13 @@ from typing import Any, Final, NamedTuple
 
 import aiohttp
 
-from raftreg.client.blocking_queries import OUTAGE_S, REJECTION_GRACE_S, hidden_error, missing_permissions
+from raftreg.client.blocking_queries import (
+    OUTAGE_S,
+    REJECTION_GRACE_S,
+    hidden_error,
+    leave_node_after,
+    missing_permissions,
+)
 from raftreg.client.errors import TooOld, Unavailable
 from raftreg.client.failover import KnownNode, NodeFailure, RegistryRequest, Reply, Try
 from raftreg.client.supervision import WatchState
@@ -83,6 +89,7 @@ class EventStream:
                 if not self._has_connected:
                     raise
                 self.state.fail(error, grace_s=REJECTION_GRACE_S)
+                leave_node_after(requests, error)
                 await requests.watches.pause()
             await asyncio.sleep(_PAUSE_S * requests.clock.uniform(0.2, 1.0))
 
@@ -142,7 +149,7 @@ class EventStream:
             self._cluster_id = head.cluster_id or self._cluster_id
             self._has_connected = True
             missing: set[str] = set()
-            may_be_hidden = head.denies_by_default
+            may_be_hidden = head.has_acls
             async for message in _messages(response):
                 if message.name == "reset":
                     raise TooOld(self._position or 0, message.id, message.id)

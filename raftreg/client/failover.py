@@ -145,8 +145,9 @@ class Reply:
         return "X-Consul-Results-Filtered-By-ACLs" in self.headers
 
     @property
-    def denies_by_default(self) -> bool:
-        return self.headers.get("X-Consul-Default-ACL-Policy") == "deny"
+    def has_acls(self) -> bool:
+        """Whether ACLs are enabled. Nodes up to version 0.3.0 reveal that only with default deny."""
+        return self.headers.get("X-Consul-Default-ACL-Policy") == "deny" or "X-Raftreg-ACLs" in self.headers
 
     @property
     def is_from_node(self) -> bool:

@@ -64,6 +64,7 @@ _ACCEPTED_AT_ONCE = 8  # connections per event loop iteration
 _DISCONNECTED = "a client disconnected while its response was being sent"
 _SERVER = "raftreg"
 _POLICY_HEADER = "X-Consul-Default-ACL-Policy"
+_ACLS_HEADER = "X-Raftreg-ACLs"
 _SERVER_HEADERS = f"Server: {_SERVER}\r\n"
 _CLUSTER_HEADER = "X-Raftreg-Cluster-ID"
 _COMPRESSED_TYPE = "application/x-gzip"  # compressed already
@@ -102,7 +103,7 @@ class Listener:
         *,
         https: TlsListener | None = None,
         eager: tuple[str, ...] = (),
-        policy: Callable[[], str] = lambda: "allow",
+        policy: Callable[[], str] = lambda: "off",
         connections_max: int | None = None,
         on_refusal: Callable[[Request, Response], object] | None = None,
         known: ResponseCache | None = None,
@@ -120,7 +121,7 @@ class Listener:
             body_limit: Returns the body size limit for a decoded path.
             host: None to serve only `https`.
             eager: Target prefixes whose handlers may start outside a task (see `raftreg.http.eager_tasks`).
-            policy: Returns the default ACL policy, "allow" or "deny".
+            policy: Returns the default ACL policy, "allow" or "deny", or "off" while ACLs are disabled.
             connections_max: The connection limit per client address.
             on_refusal: Called for requests that are rejected before they reach `answer`.
             known: The response cache. The caller is responsible for clearing it.
@@ -524,11 +525,22 @@ def _refusal(incoming: web.BaseRequest) -> Response | None:
     return None
 
 
+def _v1_fields(policy: str, cluster_id: str) -> dict[str, str]:
+    """Return the headers that only responses under /v1 have."""
+    fields = {_POLICY_HEADER: "deny" if policy == "deny" else "allow"}
+    if policy == "allow":
+        # Consul's header also says "allow" without ACLs, but a client must know whether a rule can hide data from it.
+        fields[_ACLS_HEADER] = "enabled"
+    if cluster_id:
+        fields[_CLUSTER_HEADER] = cluster_id
+    return fields
+
+
 @lru_cache(maxsize=8)
 def _v1_headers(policy: str, cluster_id: str) -> str:
     """Return the header lines of every response under /v1."""
-    cluster_line = f"{_CLUSTER_HEADER}: {cluster_id}\r\n" if cluster_id else ""
-    return f"{_SERVER_HEADERS}{_POLICY_HEADER}: {policy}\r\n{cluster_line}"
+    fields = _v1_fields(policy, cluster_id)
+    return _SERVER_HEADERS + "".join(f"{name}: {value}\r\n" for name, value in fields.items())
 
 
 def _add_server_headers(request: Request, response: Response, policy: str, cluster_id: str) -> None:
@@ -536,9 +548,7 @@ def _add_server_headers(request: Request, response: Response, policy: str, clust
     added: dict[str, str] = {REQUEST_ID: request.id} if request.id else {}
     added["Server"] = _SERVER
     if request.raw_path[:4] == "/v1/":
-        added[_POLICY_HEADER] = policy
-        if cluster_id:
-            added[_CLUSTER_HEADER] = cluster_id
+        added |= _v1_fields(policy, cluster_id)
     response.headers = added | response.headers
 
 

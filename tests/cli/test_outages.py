@@ -1,5 +1,6 @@
 """Long-running commands with a replaced cluster or a failing handler. tests/matrix has the other faults."""
 
+import errno
 import json
 import os
 import subprocess
@@ -8,6 +9,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from raftreg.cli.events import run_at_bursts
 from raftreg.cli.lock import SessionLock
 from raftreg.cli.transport import Client
 from raftreg.client.environment import parse_node
@@ -191,3 +193,24 @@ def test_events_prints_the_history_of_a_node_without_a_quorum(start):
         client.get("/v1/kv/before")  # The node has now applied the write.
         cluster.kill("n2")
         assert start(str(client.address), "events", "--since", str(index - 1)).prints("before")
+
+
+def test_watch_reports_a_command_that_fails(start, node):
+    assert start(node.address, "watch", "key", "a", "--", "sh", "-c", "exit 3").logs("exited with code 3")
+
+
+def test_events_runs_a_command_again_that_could_not_be_started(monkeypatch, capsys):
+    inputs = []
+
+    def run(command, **options):
+        inputs.append(options["input"])
+        if len(inputs) == 1:
+            raise OSError(errno.ENOMEM, "Cannot allocate memory")
+        return subprocess.CompletedProcess(command, 0)
+
+    monkeypatch.setattr(subprocess, "run", run)
+    monkeypatch.setattr("raftreg.cli.events._PAUSE_MAX_S", 0.01)
+    run_at_bursts(iter([("change", {"Changes": [{"Key": "a"}]})]), "reload")
+    wait_until("the second attempt", lambda: len(inputs) == 2, 10)
+    assert inputs[0] == inputs[1]
+    assert "Cannot allocate memory" in capsys.readouterr().err

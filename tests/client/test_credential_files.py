@@ -1,9 +1,11 @@
 """The client takes certificates as arguments, and reads its credential files again when they change."""
 
 import ssl
+from functools import partial
 
 import pytest
 
+from raftreg.cli.environment import find_token
 from raftreg.client import AsyncClient, Client, Unavailable
 from raftreg.client.environment import ReloadingTls, token_source
 from raftreg.errors import ConfigError
@@ -58,3 +60,15 @@ def test_token_file_may_have_a_byte_order_mark(tmp_path, encoding):
     file = tmp_path / "token"
     file.write_text("secret\r\n", encoding=encoding)
     assert "secret" == token_source(None, {}, str(file))()
+
+
+@pytest.mark.parametrize("create", [partial(token_source, None), find_token])
+def test_token_file_may_be_empty_while_it_is_rewritten(tmp_path, create):
+    file = tmp_path / "token"
+    file.write_text("old")
+    token = create({"RAFTREG_HTTP_TOKEN_FILE": str(file)})
+    assert "old" == token()
+    file.write_text("")
+    assert "old" == token()
+    file.write_text("new")
+    assert "new" == token()

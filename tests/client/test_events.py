@@ -2,10 +2,12 @@
 
 import asyncio
 import json
+from functools import partial
 
 import pytest
 
 from raftreg.client import AsyncClient, Refused, TooOld
+from raftreg.client.failover import KnownNodes
 from tests.client.nodes import answering, nodes
 
 HEAD = b"HTTP/1.1 200 OK\r\nServer: raftreg\r\nContent-Type: text/event-stream\r\nConnection: close\r\n\r\n"
@@ -74,3 +76,29 @@ def test_position_beyond_the_newest_index_is_from_another_cluster():
     with pytest.raises(TooOld) as caught:
         read(1, answering(200), since=101)
     assert 100 == caught.value.newest
+
+
+@pytest.mark.slow
+async def test_stream_leaves_a_node_that_keeps_failing(short_waits):
+    is_broken = False
+
+    async def breaks_after_one_change(seen):
+        nonlocal is_broken
+        if is_broken:
+            return await answering(500, "internal error")(seen)
+        is_broken = "since=" in seen.line
+        return await at_index_100(partial(sends, 7))(seen)
+
+    async def sends(index, seen):
+        return HEAD + message(index, "a")
+
+    async with (
+        nodes(breaks_after_one_change, at_index_100(partial(sends, 8))) as found,
+        AsyncClient(found.urls) as registry,
+        asyncio.timeout(10),
+    ):
+        registry._requests.nodes = KnownNodes(found.urls, registry._requests.clock, in_given_order=True)
+        changes = registry.events(since=5)
+        assert 7 == (await anext(changes)).index
+        assert 8 == (await anext(changes)).index
+        await changes.aclose()

@@ -154,3 +154,16 @@ def test_visible_settings_are_cached_beside_a_hidden_one(secured, tmp_path):
         eventually(lambda: list(tmp_path.glob("config*.json")))
     with Client(secured.node.address, token="unknown", cache_dir=tmp_path) as registry:
         assert Pool(5) == registry.config("pool/", Pool).value
+
+
+def test_rule_for_the_anonymous_token_hides_data_under_default_allow(secured):
+    secured.call("PUT", "raftreg/acl/mode", {"Mode": "allow"})
+    with Client(secured.node.address) as registry:
+        program = Follower(registry)
+        secured.allow('key_prefix "pool/" { policy = "deny" }\nservice "db" { policy = "deny" }')
+        eventually(
+            lambda: program.settings.value != Pool(5, "7") or len(program.errors("the token lacks")) == 3
+        )
+        program.assert_first_data()
+        Consumer(registry.events(under="pool/"))
+        eventually(lambda: len(program.errors("the token lacks")) == 4)

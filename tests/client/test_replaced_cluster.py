@@ -112,6 +112,19 @@ def test_disk_cache_outlives_the_cluster(tmp_path):
                 eventually(lambda: not registry.health().ok)
 
 
+def test_restart_keeps_a_setting_that_a_partly_filled_cluster_lacks(tmp_path):
+    with DevNode() as old:
+        fill_cache(old, tmp_path)
+    with DevNode(http=old.address) as new:
+        call(new, "PUT", "kv/pool/name", 8)
+        for _ in range(2):
+            with Client(old.address, cache_dir=tmp_path) as registry:
+                settings = registry.config("pool/", Pool)
+                eventually(lambda settings=settings: settings.value.name == "8")
+                assert 5 == settings.value.size
+                eventually(lambda: "lacks pool/size" in str(registry.health().watches[0].error))
+
+
 def test_disk_cache_does_not_undo_a_deletion(tmp_path):
     with DevNode() as node:
         fill_cache(node, tmp_path)
