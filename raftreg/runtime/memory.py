@@ -9,6 +9,7 @@ import shutil
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -53,7 +54,8 @@ untrack.restype = None
 # Call `collect_young` after this many bytes of applied log entries and changes; it then takes 0.5 ms.
 APPLIED_BYTES = 1 << 18
 
-_GC_BATCH = 1024  # references to follow per event loop iteration (0.3 ms)
+_GC_BATCH = 512  # references to follow per event loop iteration (0.5 ms if all are records)
+_SCALARS = frozenset({str, bytes, int, float, bool, type(None)})
 _COLLECTIONS = frozenset({dict, defaultdict, OrderedDict, list, tuple, set, deque})
 
 
@@ -105,33 +107,44 @@ def forget(tables: object) -> Iterator[None]:
 
     The tables themselves stay tracked, so that the next call finds their new records.
     """
-    waiting = [tables]
+    references = [tables]  # not examined yet
+    containers: list[object] = []  # whose references are not listed yet
     large = []
-    visited = 0
-    while waiting:
-        obj = waiting.pop()
-        if gc.is_tracked(obj) and not type(obj).__module__.startswith("raftreg.state."):
-            untrack(obj)
-        parts = astuple(obj) if isinstance(obj, TableRow) else gc.get_referents(obj)
-        if len(parts) > _GC_BATCH:
-            large.append(obj)
-        for begin in range(0, len(parts), _GC_BATCH):
-            some = parts[begin : begin + _GC_BATCH]
-            waiting += filter(_may_refer_to_tracked, some)
-            visited += len(some)
-            if visited >= _GC_BATCH:
-                visited = 0
-                yield
-    for obj in large:  # A dict is tracked again as soon as a record is inserted.
-        untrack(obj)
+    while references or containers:
+        while containers and len(references) < _GC_BATCH:
+            container = containers.pop()
+            if gc.is_tracked(container) and not type(container).__module__.startswith("raftreg.state."):
+                untrack(container)
+            parts = gc.get_referents(container)
+            if len(parts) > _GC_BATCH:
+                large.append(container)
+            references += parts
+        batch = [one for one in references[-_GC_BATCH:] if type(one) not in _SCALARS]
+        del references[-_GC_BATCH:]
+        containers += filter(_is_container, batch)
+        references += _tracked_fields([one for one in batch if isinstance(one, TableRow)])
+        yield
+    for container in large:  # A dict is tracked again as soon as a record is inserted.
+        untrack(container)
 
 
-def _may_refer_to_tracked(obj: object) -> bool:
-    """Return whether `obj` may refer to a tracked object. Other untracked records are immutable."""
+def _is_container(obj: object) -> bool:
+    """Return whether `obj` may refer to records. Untracked objects other than collections are immutable."""
     kind = type(obj)
-    if kind in _COLLECTIONS or issubclass(kind, TableRow):
-        return True
-    return gc.is_tracked(obj) and kind.__module__.startswith("raftreg.")
+    return kind in _COLLECTIONS or (gc.is_tracked(obj) and kind.__module__.startswith("raftreg."))
+
+
+def _tracked_fields(records: list[TableRow]) -> list[object]:
+    """Return the tracked objects in the fields of the records, and of the records nested in them.
+
+    Records are immutable, so a field that an earlier visit has untracked needs no second one.
+    """
+    tracked: list[object] = []
+    while records:
+        fields = list(chain.from_iterable(map(astuple, records)))
+        tracked += filter(gc.is_tracked, fields)
+        records = [one for one in fields if type(one) not in _SCALARS and isinstance(one, TableRow)]
+    return tracked
 
 
 class GcScheduler:

@@ -4,10 +4,11 @@ import asyncio
 import gc
 import weakref
 from collections.abc import Iterator
+from unittest.mock import Mock
 
 import pytest
 
-from raftreg.model import Check, Node, Service
+from raftreg.model import Check, Node, Probe, Service
 from raftreg.registry import Replica
 from raftreg.runtime.memory import APPLIED_BYTES, FULL_EVERY_S, FULL_EVERY_S_LEADING, GcScheduler, forget
 from raftreg.state import State
@@ -121,6 +122,17 @@ def test_tables_are_untracked() -> None:
                 each for each in host.services.values() if gc.is_tracked(each) or gc.is_tracked(each.extra)
             ]
             assert not any(map(gc.is_tracked, (host.services, host.checks, state.results._results)))
+
+
+def test_fields_of_a_record_are_followed_only_while_they_are_tracked(monkeypatch: pytest.MonkeyPatch) -> None:
+    header = {"Accept": ["text/plain"]}
+    table = [Check("n", "c", "up", probe=Probe("http", options={"Header": header}))]
+    list(forget(table))
+    assert not gc.is_tracked(header["Accept"])
+    get_referents = Mock(wraps=gc.get_referents)
+    monkeypatch.setattr(gc, "get_referents", get_referents)
+    list(forget(table))
+    get_referents.assert_called_once_with(table)
 
 
 @on_loop
