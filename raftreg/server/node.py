@@ -33,6 +33,7 @@ from raftreg.registry import Registry, Replica
 from raftreg.registry.compaction import Compaction
 from raftreg.runtime import logs
 from raftreg.runtime.audit_log import AuditFile, wait_for_restart
+from raftreg.runtime.free_heap import keep_releasing_free_heap
 from raftreg.runtime.memory import GcScheduler, budget_for, memory_limit, raft_log_budget, tune_malloc
 from raftreg.runtime.metrics import Metrics
 from raftreg.runtime.reload import Reloads
@@ -147,8 +148,10 @@ async def _serve(config: Config, load: Callable[[], Config] | None) -> None:
         gc_scheduler.settle()
         load_later()
         gc_task = asyncio.create_task(gc_scheduler.run())
+        heap_task = asyncio.create_task(keep_releasing_free_heap())
         await stop.wait()
         gc_task.cancel()
+        heap_task.cancel()
         log.info("stopping")
         loop.call_later(STOP_S_MAX, _give_up_stopping)
     log.info("stopped")
