@@ -158,6 +158,11 @@ class _Watcher:
         length = CONTENT_LENGTH.search(head)
         if not end or (len(body) < int(length[1]) if length else not body.endswith(b"0\r\n\r\n")):
             return False
+        if head.startswith(b"HTTP/1.1 503") and not self.index:
+            # The first request does not block, so a node may shed it when all watchers start at once.
+            self._buffer = b""
+            self.socket.sendall(self._request.encode())
+            return False
         index = _INDEX.search(head)
         if not head.startswith(b"HTTP/1.1 200") or index is None:
             raise OSError(f"{self._request.path}: {head[:40]!r} {body[:200]!r}")

@@ -29,8 +29,6 @@ SERVICE = "web"
 INSTANCES = WATCHERS = 500
 REPLACEMENTS_PER_S = 20
 REPLACEMENTS = 60
-# A round takes Consul several times as long as raftreg.
-CONSUL_HEADLINE_ROUNDS = 2
 RULES = """
 service "{watched}" {{ policy = "read" }}
 node_prefix "" {{ policy = "read" }}
@@ -75,7 +73,8 @@ class Storm(Workload):
         return "it has no blocking queries" if name.startswith("etcd") else ""
 
     def rounds_of(self, target: Target) -> int:
-        return CONSUL_HEADLINE_ROUNDS if self.headline and target.name == "consul" else self.rounds
+        # Consul needs about 40 s of CPU time for a round.
+        return 1 if self.headline and target.name == "consul" else self.rounds
 
     def create_token(self, target: Target, client: str, secret: str) -> None:
         """Create the token of a watcher, which belongs to the service named `client`."""
