@@ -30,9 +30,9 @@ def release(tmp_path_factory):
 
 
 @pytest.mark.timeout(600)
-def test_a_release_has_a_checksum_for_each_of_its_three_files(release):
+def test_a_release_has_a_checksum_for_each_of_its_four_files(release):
     folder, version = release
-    names = [f"raftreg-{version}{ending}" for ending in ("-py3-none-any.whl", ".tar.gz", ".tgz")]
+    names = [f"raftreg-{version}{ending}" for ending in ("-py3-none-any.whl", ".tar.gz", ".tgz", "-docs.zip")]
     expected = {f"{hashlib.sha256((folder / name).read_bytes()).hexdigest()}  {name}" for name in names}
     assert expected == set((folder / "SHA256SUMS").read_text().splitlines())
 
@@ -42,6 +42,12 @@ def test_the_wheel_has_every_file_of_the_package(release):
     with zipfile.ZipFile(wheel) as archive:
         packed = {name for name in archive.namelist() if name.startswith("raftreg/")}
     assert set(run("git", "ls-tree", "-r", "--name-only", "HEAD", "raftreg").split()) == packed
+
+
+def test_the_release_has_the_documentation_site(release):
+    folder, version = release
+    with zipfile.ZipFile(folder / f"raftreg-{version}-docs.zip") as archive:
+        assert f"raftreg-{version}-docs/docs/quickstart.html" in archive.namelist()
 
 
 @needs("helm")
