@@ -11,7 +11,7 @@ from raftreg.duties.deadlines import AT_ONCE_MAX, Key
 from raftreg.duties.deregistration import DeregistrationDeadlines, RemovalHolds
 from raftreg.duties.messages import Heartbeat, checks_again, no_ttl
 from raftreg.duties.ttl import TTLChecks, key_of
-from raftreg.duties.ttl_handover import LEASE_POLL_S, TTLHandover
+from raftreg.duties.ttl_handover import SERVING_POLL_S, TTLHandover
 from raftreg.errors import NotLeader, RaftregError, Refused
 from raftreg.model import Check
 from raftreg.registry import Registry
@@ -228,7 +228,7 @@ class CheckDuty:
         if is_new_leader:
             term, _ = epoch
             await self._handover.take_over(term)
-        self._handover.note_lease()
+        await self._handover.confirm_serving()
         actions = [*self._expiries(now), *updates]
         for begin in range(0, len(actions), AT_ONCE_MAX):
             some = actions[begin : begin + AT_ONCE_MAX]
@@ -314,7 +314,7 @@ class CheckDuty:
     def _pause_s(self) -> float:
         """Return the seconds until the next deadline or the next scan for changed checks."""
         now = self._clock.now()
-        times = [now + (LEASE_POLL_S if self._ttl.has_silent else _IDLE_S)]
+        times = [now + (SERVING_POLL_S if self._ttl.has_silent else _IDLE_S)]
         due_times = (self._ttl.next_due(), self._deregistrations.next_due())
         times.extend(time for time in due_times if time is not None)
         if self._seen.pending:

@@ -4,8 +4,8 @@ A new leader gives every check a full TTL. It shortens that to the time that was
 
 1. The previous leader gave the check a full TTL too, and got no heartbeat for it. So one election is always forgiven.
 2. That leader led the term just before this one, and has stepped down. So no other leader acknowledged a heartbeat.
-3. It still had its lease at most GAP_S_MAX before the new leader began to serve. Nodes hold heartbeats and retry them
-   for longer than that, so the election has delayed them but lost none. The time in between is not counted.
+3. It could still serve a read at most GAP_S_MAX before the new leader began to serve. Nodes hold heartbeats and retry
+   them for longer than that, so the election has delayed them but lost none. The time in between is not counted.
 4. The check has not changed, and the new leader has had no heartbeat for it either.
 
 A check therefore expires only after leaders have waited a whole TTL for it, in time during which they were serving.
@@ -22,7 +22,7 @@ from raftreg.state.queries import Nothing
 from raftreg.versions import MEMBER_CALLS
 
 HANDOVER_CALL: Final = "ttl-handover"
-LEASE_POLL_S: Final = 0.2
+SERVING_POLL_S: Final = 0.2  # well below GAP_S_MAX, which also has to cover the election
 GAP_S_MAX: Final = 1.0
 _CALL_TIMEOUT_S: Final = 0.3
 _CHECKS_MAX: Final = 2_000  # in one handover, which takes a few milliseconds
@@ -32,13 +32,25 @@ class TTLHandover:
     def __init__(self, registry: Registry, checks: TTLChecks) -> None:
         self._registry = registry
         self._checks = checks
-        self._served_at = -math.inf  # when this node was last seen to have the leader's lease
+        self._served_at = -math.inf  # when this node was last able to accept a heartbeat as the leader
         self._ended_term: int | None = None
         self._remaining: list[RemainingTTL] = []
 
-    def note_lease(self) -> None:
-        if self._registry.consensus.read_index_now() is not None:
-            self._served_at = self._registry.clock.now()
+    async def confirm_serving(self) -> None:
+        """Record the time if this node could accept a heartbeat now, by doing the same linearizable read.
+
+        Looking at the lease is not enough: that of an idle leader lapses between two Raft heartbeats.
+        """
+        if not self._checks.has_silent:
+            return
+        began = self._registry.clock.now()
+        try:
+            async with asyncio.timeout(SERVING_POLL_S):
+                await self._registry.read(Nothing())
+        except (TimeoutError, NotApplied):
+            return  # The previous time stays, so this outage is not counted against any check.
+        if self._registry.is_leader():
+            self._served_at = began
 
     def step_down(self, term: int) -> None:
         """Save the remaining times, once this node acknowledges no more heartbeats in that term."""

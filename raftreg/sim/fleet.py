@@ -57,13 +57,18 @@ class _Targets:
         name = self._host.name
         began = cluster.loop.now
         is_isolated = cluster.network.within_reach(name, _OUTAGE_S) == {name}
+        is_deaf = cluster.network.hears_no_one(name, _OUTAGE_S)
         await asyncio.sleep(_PROBE_S)
         if not target.startswith("api-"):
             return self._fleet.applications.probe(name, target)
-        if name == self._fleet.without_route:
+        # These two failures get no indirect probe, so the node itself must know that they prove nothing.
+        if is_deaf:
+            return CheckOutcome("critical", "connection refused by a firewall")
+        if cluster.loop.now - began > _OUTAGE_S:
+            return CheckOutcome("critical", "the response was cut off by the timeout")
+        # A node that still hears the leader cannot know that its own packets are dropped.
+        if is_isolated or name == self._fleet.without_route:
             return NO_RESPONSE
-        if is_isolated or cluster.loop.now - began > _OUTAGE_S:
-            return CheckOutcome("critical", "timed out")
         self._fleet.probed_at[target] = cluster.loop.now
         return CheckOutcome("passing", f"connected from {name}")
 

@@ -218,9 +218,18 @@ class Network:
 
     def within_reach(self, name: str, seconds: float) -> set[str]:
         """Return the hosts that `name` could have reached in the last `seconds`, including itself."""
-        since = self.loop.now - seconds
-        cut_pairs = {pair for pair, path in self.paths.items() if path.cuts and path.cut_at < since}
+        cut_pairs = self._cut_for(seconds)
         return {other for other in self.numbers if cut_pairs.isdisjoint([(name, other), (other, name)])}
+
+    def hears_no_one(self, name: str, seconds: float) -> bool:
+        """Return whether no packet could have arrived at `name` in the last `seconds`."""
+        cut_pairs = self._cut_for(seconds)
+        return all((other, name) in cut_pairs for other in self.numbers if other != name)
+
+    def _cut_for(self, seconds: float) -> set[tuple[str, str]]:
+        """Return the sources and targets of the paths that have been cut for longer than `seconds`."""
+        since = self.loop.now - seconds
+        return {pair for pair, path in self.paths.items() if path.cuts and path.cut_at < since}
 
     def is_open(self, source: str, target: str) -> bool:
         """Return whether a packet would arrive."""

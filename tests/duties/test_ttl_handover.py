@@ -1,5 +1,7 @@
 """When a new leader continues the TTL deadlines of the previous one."""
 
+import asyncio
+
 import pytest
 from msgspec.structs import replace
 
@@ -26,7 +28,7 @@ async def test_deadline_continues_only_if_no_heartbeat_can_have_been_missed(obst
     if obstacle == "old heartbeat":
         previous.refresh(CHECK, "", stage.clock.time)
     stage.clock.time += 6
-    handover.note_lease()
+    await handover.confirm_serving()
     stage.clock.time += GAP_S_MAX * (2 if obstacle == "outage" else 0.5)
     handover.step_down(TERM)
 
@@ -52,7 +54,7 @@ async def test_time_until_the_new_leader_serves_counts_as_an_outage(monkeypatch,
     previous = TTLChecks()
     previous.inherit(CHECK, elected_at - 9)
     handover = TTLHandover(stage.registry, previous)
-    handover.note_lease()
+    await handover.confirm_serving()
     handover.step_down(TERM)
 
     async def read(query):
@@ -67,3 +69,18 @@ async def test_time_until_the_new_leader_serves_counts_as_an_outage(monkeypatch,
     successor.inherit(CHECK, elected_at)
     await TTLHandover(stage.registry, successor).take_over(TERM + 1)
     assert elected_at + due_s == successor.next_due()
+
+
+@pytest.mark.parametrize("has_quorum", [True, False])
+async def test_idle_leader_without_a_lease_hands_over_if_it_has_a_quorum(monkeypatch, has_quorum):
+    stage = Stage()
+    await stage.consensus.start()
+    previous = TTLChecks()
+    previous.inherit(CHECK, stage.clock.time)
+    handover = TTLHandover(stage.registry, previous)
+    monkeypatch.setattr(stage.consensus, "read_index_now", lambda: None)
+    if not has_quorum:
+        monkeypatch.setattr(stage.registry, "read", lambda query: asyncio.Event().wait())
+    await handover.confirm_serving()
+    handover.step_down(TERM)
+    assert has_quorum == bool(handover.remaining_of(TERM))
