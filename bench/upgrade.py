@@ -4,7 +4,8 @@
 
 The first cluster shows which locks are lost at each restart: during the upgrade, and in a rolling restart after it. The
 second is upgraded and switched to default deny; only the client without a token should have lacked a permission.
-The exit code is 1 at the first error, or if a lock is lost after the upgrade. Needs the git history of this repository.
+The exit code is 1 at the first error, or if a lock is lost at a feature level that protects locks. Needs the git
+history of this repository.
 """
 
 import signal
@@ -15,7 +16,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from bench.harness.cli import new_parser, run_main, table_head, table_row
-from raftreg.versions import LEVEL_MAX
+from raftreg.versions import LEVEL_MAX, MEMBER_GRACE
 from tests.e2e.cluster import Cluster, Node, wait_until
 from tests.e2e.enabling_acls import Load, close
 
@@ -64,7 +65,7 @@ def follow_locks(cluster: Cluster, use_previous: UseRelease, use_current: UseRel
     with Load(nodes) as load:
         for node in nodes * 2:
             load.go_on()
-            if is_upgraded := node.name in upgraded:
+            if node.name in upgraded:
                 wait_until(
                     "the level", lambda: all(one.status()["FeatureLevel"] == LEVEL_MAX for one in nodes)
                 )
@@ -80,11 +81,30 @@ def follow_locks(cluster: Cluster, use_previous: UseRelease, use_current: UseRel
             lost = [holder for holder in holders if not holder.holds(leader)]
             names = ", ".join(holder.home.name for holder in lost) or "none"
             print(table_row([node.name, level, leading, names], HEAD))
-            assert not (is_upgraded and lost), "a lock was lost after the upgrade"
+            assert level < MEMBER_GRACE or not lost, f"a lock was lost at feature level {level}"
             for holder in lost:
                 holder.acquire()
     errors = [error for client in (*load.clients, load.forgotten) for error in client.errors]
     assert not errors, f"{len(errors)} requests failed, first: {errors[0]}"
+
+
+def unpack_release(commit: str, folder: Path) -> UseRelease:
+    """Unpack a commit into an empty folder, and return a function that makes a node run it from its next start."""
+    command = ["git", "-C", str(ROOT), "archive", commit, "raftreg"]
+    archive = subprocess.run(command, check=True, capture_output=True).stdout
+    folder.mkdir()
+    subprocess.run(["tar", "-x", "-C", str(folder)], input=archive, check=True)
+    (folder / "google_crc32c.py").write_text(CHECKSUMS, encoding="utf-8")
+
+    def use_release(node: Node) -> None:
+        node.environ |= {"PYTHONPATH": str(folder), "PYTHONSAFEPATH": "1"}
+
+    return use_release
+
+
+def use_checkout(node: Node) -> None:
+    """Make a node run the code of this clone from its next start."""
+    node.environ.clear()
 
 
 def main() -> int:
@@ -102,24 +122,13 @@ def main() -> int:
     options = parser.parse_args()
     if not 0 <= options.down <= 20:
         parser.error("--down must be between 0 and 20, because the sessions are renewed once per restart")
-    command = ["git", "-C", str(ROOT), "archive", options.release, "raftreg"]
-    archive = subprocess.run(command, check=True, capture_output=True).stdout
     with tempfile.TemporaryDirectory() as folder:
-        Path(folder, "release").mkdir()
-        subprocess.run(["tar", "-x", "-C", str(Path(folder, "release"))], input=archive, check=True)
-        Path(folder, "release", "google_crc32c.py").write_text(CHECKSUMS, encoding="utf-8")
-
-        def use_previous(node: Node) -> None:
-            node.environ |= {"PYTHONPATH": str(Path(folder, "release")), "PYTHONSAFEPATH": "1"}
-
-        def use_current(node: Node) -> None:
-            node.environ.clear()
-
+        use_previous = unpack_release(options.release, Path(folder, "release"))
         try:
             with Cluster(Path(folder, "locks")) as cluster:
-                follow_locks(cluster, use_previous, use_current, options.down)
+                follow_locks(cluster, use_previous, use_checkout, options.down)
             with Cluster(Path(folder, "acls")) as cluster:
-                results = close(cluster, use_previous, use_current, options.verify)
+                results = close(cluster, use_previous, use_checkout, options.verify)
         except AssertionError as error:
             print("FAILED:", error)
             return 1

@@ -40,7 +40,7 @@ paths:
               example:
                 Node: n1
                 NodeID: 4511e660-7717-3750-3d6b-6510e20b0084
-                Version: 0.3.0
+                Version: 0.4.0
                 ClusterID: 57dd2596adedf9f3
                 Role: leader
                 Term: 2
@@ -129,7 +129,7 @@ paths:
                     Role: voter
                     Alive: true
                     Lag: 0
-                    Version: 0.3.0
+                    Version: 0.4.0
                     SnapshotIndex: 0
                     DiskFree: 67267899392
                     HTTP: 127.0.0.1:24798
@@ -177,7 +177,7 @@ paths:
               schema: {$ref: "#/components/schemas/Doctor"}
               example:
                 Node: n1
-                Version: 0.3.0
+                Version: 0.4.0
                 FeatureLevel: 11
                 Leader: n1
                 CaughtUp: true
