@@ -386,6 +386,7 @@ class GuardedRegistry(ConditionalRegistry):
             visible.encodings,
             filtered=visible.is_filtered and caller.has_token,
             repeat=repeat,
+            copy_id=result.copy_id,
         )
 
     async def _may_read_service(self, name: str, options: ReadOptions) -> bool:

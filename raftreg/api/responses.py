@@ -58,6 +58,8 @@ def index_headers(
         headers["X-Consul-Effective-Consistency"] = _EFFECTIVE_MODES[options.read.mode]
     if answer.filtered:
         headers[FILTERED] = "true"
+    if answer.copy_id:
+        headers["X-Raftreg-Copy-ID"] = answer.copy_id
     return headers
 
 

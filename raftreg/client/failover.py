@@ -136,8 +136,8 @@ class Reply:
 
     @property
     def cluster_id(self) -> str:
-        """The ID of the node's cluster. It is empty for nodes up to version 0.3.0."""
-        return self.headers.get("X-Raftreg-Cluster-ID", "")
+        """Identifies the cluster that the data comes from. It is empty for nodes up to version 0.3.0."""
+        return self.headers.get("X-Raftreg-Copy-ID") or self.headers.get("X-Raftreg-Cluster-ID", "")
 
     @property
     def is_filtered(self) -> bool:

@@ -17,6 +17,7 @@ from raftreg.state.machine import Decoded
 
 _TABLES: Final = (NODES, SERVICES, CHECKS)  # in the order of `CatalogFrame.counters`; each names its counter
 _FREEING_PAUSE_S: Final = 0.002
+_ID_MAX = 32  # characters
 _generations: Final = count(1)  # shared, so that a link that is added again does not repeat one
 
 
@@ -56,6 +57,13 @@ class CatalogCopy:
         self._begin = CatalogFrame("begin")  # its first frame
         self._pending: list[CatalogUnit] = []  # of a command that continues in the next frame
         self._pending_bytes = 0
+
+    @property
+    def id(self) -> str:
+        """Identifies the other cluster, and the link's permissions there. All nodes agree on it."""
+        origin, _, _mark = (self.epoch or "").partition(".")
+        # The other cluster chose this text, which goes into a header.
+        return origin[:_ID_MAX] if origin.isascii() and origin.isalnum() else ""
 
     @property
     def size_bytes(self) -> int:

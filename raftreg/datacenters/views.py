@@ -123,7 +123,15 @@ class CopyReader:
         age_s = self._check_age(options)
         found, encodings = self._results.find(query)
         repeat = CachedRead(self._state, self._local.freshness, query, "stale", found.index, lasts=False)
-        return ReadResult(found.index, found.value, link.is_up, int(age_s * 1000), encodings, False, repeat)
+        return ReadResult(
+            found.index,
+            found.value,
+            link.is_up,
+            int(age_s * 1000),
+            encodings,
+            repeat=repeat,
+            copy_id=link.copy.id,
+        )
 
     def _check_age(self, options: ReadOptions) -> float:
         """Return the age of the copy."""

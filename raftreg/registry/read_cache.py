@@ -223,6 +223,7 @@ class ReadResult(Generic[T]):
     """The result of a read. `index` is at least 1; `last_contact_ms` is nonzero only for stale reads.
 
     `filtered` means that ACLs hid part of it. `repeat` is set if identical requests may reuse it.
+    `copy_id` is set if the result comes from the copy of another datacenter.
     """
 
     index: int
@@ -234,6 +235,7 @@ class ReadResult(Generic[T]):
     )
     filtered: bool = False
     repeat: CachedRead | None = field(default=None, compare=False, repr=False)
+    copy_id: str = ""
 
 
 class ResultCache:

@@ -118,3 +118,23 @@ async def test_the_client_looks_up_other_datacenters(tmp_path, monkeypatch):
             assert await addresses("dc2") == ["10.2.0.1"]
             with pytest.raises(Unavailable, match="copy of datacenter dc2"):
                 await client.lookup("web", dc="dc2", max_age=0.1)
+
+
+@pytest.mark.slow
+async def test_lookup_keeps_the_instances_that_a_recreated_datacenter_lacks(tmp_path):
+    async with Sites(tmp_path) as sites:
+        dc2 = await sites.start("dc2")
+        await dc2.register("web")
+        wire = await sites.wire(dc2)
+        dc1 = await sites.start("dc1", {"dc2": wire})
+        await dc1.until_copied(dc2)
+        async with AsyncClient(dc1.address) as client:
+            instances = (await client.lookup("web", dc="dc2")).all
+            recreated = await sites.start("dc2")
+            # With higher indexes than before, only the copy's ID reveals the replacement.
+            for number in range(20):
+                await recreated.register("other", node=f"n{number}")
+            wire.port = recreated.server.http_port
+            await dc2.stop()
+            await until(lambda: "was replaced" in str(client.health().watches[0].error))
+            assert instances == (await client.lookup("web", dc="dc2")).all
