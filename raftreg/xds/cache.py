@@ -1,47 +1,43 @@
-"""Caches a node's xDS resources, rebuilds them on changes, and wakes the affected clients."""
+"""Caches a node's xDS resources, rebuilds them on changes, and wakes the affected clients.
+
+There is a view for each set of permissions. Views that show the same services share their resources (see `builds`).
+"""
 
 import asyncio
 import logging
 import math
-from collections.abc import Hashable, Iterable, Iterator, Sequence
-from functools import cache, partial
+from collections.abc import Hashable, Iterator, Sequence
 from typing import Final
 
 from msgspec import field
 
 from raftreg.config.dns import DOMAIN
 from raftreg.datacenters import Datacenters
-from raftreg.datacenters.failover import live_copy
 from raftreg.errors import RaftregError, Refused
-from raftreg.model import FAULTS, KVEntry
-from raftreg.model.instances import Instance
 from raftreg.registry import ReadOptions, Registry
 from raftreg.runtime.event_loop import spread
 from raftreg.state import EVERYTHING, Topic
-from raftreg.state.features.config_entries import ConfigList
-from raftreg.state.queries import KVList, ServiceOverview, TrafficChange, prepare
+from raftreg.state.queries import ServiceOverview, TrafficChange
 from raftreg.structs import MutableStruct
 from raftreg.xds import steps
+from raftreg.xds.builds import Build, Builder
 from raftreg.xds.encoding import JSON, ResourceEncoding
-from raftreg.xds.fault_injection import Fault, faults_at
 from raftreg.xds.rejections import Rejections
-from raftreg.xds.resources import ResourceRequest, Resources, Traffic, make
+from raftreg.xds.resources import ResourceRequest, Resources
 from raftreg.xds.routing import Chooser, Problem
 
 log = logging.getLogger(__name__)
 
-_LOCAL: Final = ReadOptions("stale")  # Routing must keep working without a leader.
 # Interval for checking that clients still wait, have valid tokens, and should stay on this node.
 _POLL_S: Final = 1.0
 # How long to keep watching after the last poll. Envoy spreads its polls over all nodes, and each node must see every
 # change in between to know which subsets have to drain.
 _LINGER_S: Final = 90.0
-_FAULTS_AT_ONCE: Final = 50
 _PAUSE_FACTOR: Final = 10.0  # pause after a rebuild, as a multiple of its duration
 _CLIENT_PAUSE_S: Final = 0.003  # pause per notified client, so that further changes are coalesced
 _PAUSE_S_MAX: Final = 0.3
 _STREAMS_AT_ONCE: Final = 4  # streams woken per event loop iteration
-_VIEWS_MAX: Final = 64  # distinct permission sets whose resources are cached
+_UNUSED_VIEWS_MAX: Final = 64  # cached views that no client follows
 
 
 class _LongPolls(MutableStruct):
@@ -55,9 +51,13 @@ class _LongPolls(MutableStruct):
 class _View(MutableStruct):
     """The resources and waiting clients for all tokens with the same permissions."""
 
-    trust_domain: str = ""  # "" for clients without an identity
-    resources: Resources | None = None
-    making: asyncio.Lock = field(default_factory=asyncio.Lock)
+    permissions: Hashable
+    form: ResourceEncoding
+    trust_domain: str  # "" for clients without an identity
+    build: Build | None = None
+    is_outdated: bool = False  # whether a rebuild has begun and not finished
+    round_number: int = 0  # of `build`
+    rebuild_s: float = 0.0  # how long it took, without waiting for other views
     held: dict[ResourceRequest, _LongPolls] = field(default_factory=dict)  # REST long polls
     streams: dict[asyncio.Event, None] = field(default_factory=dict)  # set on any change
     following: asyncio.Task[None] | None = None
@@ -69,6 +69,59 @@ class _View(MutableStruct):
     @property
     def is_idle(self) -> bool:
         return not self.held and not self.streams
+
+    @property
+    def is_followed(self) -> bool:
+        return self.following is not None and not self.following.done()
+
+    @property
+    def resources(self) -> Resources | None:
+        return None if self.build is None else self.build.resources
+
+    def current_resources(self, registry: Registry) -> Resources | None:
+        """Return the resources, unless they have to be rebuilt."""
+        resources = self.resources
+        if resources is None or self.is_outdated or self.remote_changed.is_set():
+            return None
+        if registry.clock.wall() >= resources.until:
+            return None
+        return resources if resources.index == registry.whole.local(TrafficChange()).index else None
+
+    def note_remote_read(self, datacenter: str, service: str) -> None:
+        self.remote_topics.setdefault(datacenter, set()).update(ServiceOverview((service,)).topics())
+
+
+class _Pause:
+    """The pause after a change, in proportion to the work that it caused.
+
+    It is common to all views, so that they rebuild from the same state and can share the result.
+    """
+
+    def __init__(self) -> None:
+        self._round_number = 0
+        self._busy_s = 0.0
+        self._woken = 0
+        self._ends_at = -math.inf  # loop time
+
+    def note_work(self, round_number: int, busy_s: float, woken: int) -> None:
+        now = asyncio.get_running_loop().time()
+        if round_number != self._round_number or now >= self._ends_at:
+            self._round_number = round_number
+            self._busy_s = 0.0
+            self._woken = 0
+        self._busy_s += busy_s
+        self._woken += woken
+        pause_s = max(_PAUSE_FACTOR * self._busy_s, self._woken * _CLIENT_PAUSE_S)
+        self._ends_at = now + min(pause_s, _PAUSE_S_MAX)
+
+    async def wait(self) -> None:
+        """Wait until the pause of the current round is over. Views that finish later extend it."""
+        loop = asyncio.get_running_loop()
+        round_number = self._round_number
+        while True:
+            await asyncio.sleep(max(0.0, self._ends_at - loop.time()))
+            if self._round_number != round_number or loop.time() >= self._ends_at:
+                return
 
 
 def check_connected(registry: Registry) -> None:
@@ -83,17 +136,6 @@ def _admission_state(registry: Registry) -> tuple[object, ...]:
     Any ACL change counts, because different tokens with equal permissions share a view.
     """
     return registry.state.acl.changed, registry.consensus.is_removed(), registry.standing.is_cut_off()
-
-
-def _faults(entries: Iterable[KVEntry], now: float) -> steps.Steps[tuple[dict[str, Fault], float]]:
-    faults: dict[str, Fault] = {}
-    until = math.inf
-    for batch in steps.batches(entries, _FAULTS_AT_ONCE):
-        found, end = faults_at(batch, now)
-        faults |= found
-        until = min(until, end)
-        yield
-    return faults, until
 
 
 async def _next_change(view: _View, registry: Registry, options: ReadOptions) -> None:
@@ -120,16 +162,17 @@ class Discovery:
     ) -> None:
         """`choose` evaluates subset filters. `domains` are the DNS domains that the node serves."""
         self.choose = choose
-        self._domains = domains
+        self._builder = Builder(choose, domains, datacenters)
+        self._building = asyncio.Lock()  # One view at a time, so that the others find what it has built.
+        self._pause = _Pause()
         self._views: dict[Hashable, _View] = {}
         self.rejections = Rejections()
-        self._datacenters = datacenters
         if datacenters is not None:
             datacenters.on_topics(self._on_remote_topics)
 
     @property
     def has_links(self) -> bool:
-        return self._datacenters is not None and bool(self._datacenters.links)
+        return self._builder.has_links
 
     def _on_remote_topics(self, datacenter: str, topics: Sequence[Topic]) -> None:
         for view in self._views.values():
@@ -137,30 +180,30 @@ class Discovery:
             if EVERYTHING in topics or (used is not None and not used.isdisjoint(topics)):
                 view.remote_changed.set()
 
-    def _remote(self, view: _View, registry: Registry, datacenter: str, service: str) -> Sequence[Instance]:
-        """Return a service's instances in another datacenter, or none unless its link is up."""
-        query = ServiceOverview((service,))
-        view.remote_topics.setdefault(datacenter, set()).update(query.topics())
-        copy = live_copy(self._datacenters, datacenter, registry)
-        rows = () if copy is None else copy.local(query).value
-        return rows[0][2] if rows else ()
-
     def problems(self, index: int) -> Iterator[Problem]:
         """Yield the problems of the cached resources that are being watched or were built at `index`."""
+        shown: dict[Resources, None] = {}
         for view in self._views.values():
-            is_followed = view.following is not None and not view.following.done()
-            if view.resources is not None and (is_followed or view.resources.index == index):
-                yield from view.resources.problems
+            if view.resources is not None and (view.is_followed or view.resources.index == index):
+                shown[view.resources] = None
+        for resources in shown:
+            yield from resources.problems
 
     def _view(self, registry: Registry, form: ResourceEncoding, trust_domain: str = "") -> _View:
-        key = registry.rights, form.source, trust_domain
-        view = self._views.pop(key, None) or _View(trust_domain)
+        permissions = registry.rights
+        key = permissions, form.source, trust_domain
+        view = self._views.pop(key, None)
+        if view is None:
+            view = _View(permissions, form, trust_domain)
+            self._evict_unused()
         self._views[key] = view  # LRU order: most recently used last.
-        if len(self._views) > _VIEWS_MAX:
-            idle = next((at for at, one in self._views.items() if one.is_idle and one is not view), None)
-            if idle is not None:
-                self._views.pop(idle).polled_at = -math.inf
         return view
+
+    def _evict_unused(self) -> None:
+        """Make room for a view. A followed one stays, although it has no clients between two of their requests."""
+        unused = [key for key, view in self._views.items() if view.is_idle and not view.is_followed]
+        for key in unused[: max(0, len(unused) + 1 - _UNUSED_VIEWS_MAX)]:
+            del self._views[key]
 
     async def current(self, registry: Registry, trust_domain: str = "") -> Resources:
         """Return the resources visible to the token of `registry`, built from the local state.
@@ -168,7 +211,9 @@ class Discovery:
         Raises Refused (503) while this node's state is incomplete. `trust_domain` is for clients with an identity.
         """
         await registry.check_complete()
-        return await self._rebuild(self._view(registry, JSON, trust_domain), registry, JSON)
+        while True:  # again if the token's permissions change meanwhile
+            if resources := await self._rebuild(self._view(registry, JSON, trust_domain), registry):
+                return resources
 
     async def follow(
         self,
@@ -187,63 +232,55 @@ class Discovery:
         await registry.check_complete()
         if not is_starting:
             check_connected(registry)
-        view = self._view(registry, form, trust_domain)
-        if view.resources is None or view.following is None or view.following.done():
-            await self._rebuild(view, registry, form)
-        assert view.resources is not None
+        resources = None
+        while resources is None:  # again if the token's permissions change meanwhile
+            view = self._view(registry, form, trust_domain)
+            resources = view.resources if view.is_followed else None
+            if resources is None:
+                resources = await self._rebuild(view, registry)
         view.streams[changed] = None
-        self._start(view, registry, form)
-        return view.resources
+        self._start(view, registry)
+        return resources
 
     def leave(self, changed: asyncio.Event) -> None:
         """Unregister a closed stream."""
         for view in self._views.values():
             view.streams.pop(changed, None)
 
-    async def _rebuild(self, view: _View, registry: Registry, form: ResourceEncoding) -> Resources:
-        whole = registry.whole
-        async with view.making:
-            index = whole.local(TrafficChange()).index
-            previous = view.resources
-            if previous is not None and view.remote_changed.is_set():
-                previous.until = -math.inf
+    async def _rebuild(self, view: _View, registry: Registry, *, may_lag: bool = False) -> Resources | None:
+        """Return resources that are at least as new as the state is now. With `may_lag`, any newer ones are enough.
+
+        Returns None if the token no longer has the permissions of the view, whose other tokens must not get the result.
+        """
+        if resources := view.current_resources(registry):
+            return resources
+        too_old = view.round_number if may_lag and view.build is not None else self._builder.rounds_begun
+        loop = asyncio.get_running_loop()
+        async with self._building:
+            if registry.rights != view.permissions:
+                return None
+            if resources := view.current_resources(registry):
+                return resources
+            began = loop.time()
+            inputs = await self._builder.round_after(too_old, registry)
+            view.is_outdated = True  # in case the build is cancelled or discarded
             view.remote_changed.clear()
-            if previous is not None and previous.index == index and registry.clock.wall() < previous.until:
-                return previous
             view.remote_topics = {}
-            for _ in prepare(whole.state):
-                await asyncio.sleep(0)
-            # No write can be applied between these two, so an instance is never seen without its sidecar.
-            catalog = whole.local(ServiceOverview()).value if view.trust_domain else ()
-            services = (await registry.read(ServiceOverview(), _LOCAL)).value
-            entries = (await registry.read(ConfigList(""), _LOCAL)).value
-            now = registry.clock.wall()
-            faults, until = await steps.run(_faults(whole.local(KVList(FAULTS)).value, now))
-            remote = cache(partial(self._remote, view, registry)) if self.has_links else None
-            traffic = Traffic(
-                services,
-                entries,
-                faults,
-                self.choose,
-                self._domains,
-                whole.datacenter,
-                form,
-                now,
-                remote,
-                view.trust_domain,
-                catalog,
+            build = await self._builder.build(
+                inputs,
+                registry,
+                form=view.form,
+                trust_domain=view.trust_domain,
+                previous=view.resources,
+                on_remote_read=view.note_remote_read,
             )
-            made = await steps.run(make(traffic, previous))
-            made.index = index
-            made.until = min(made.until, until)
-            # A subset that is hidden from the token would be wrongly reported as undefined.
-            made.problems = [
-                one
-                for one in made.problems
-                if all(registry.may("service", "read", name) for name in one.others)
-            ]
-            view.resources = made
-            return made
+            view.rebuild_s = loop.time() - began
+            if registry.rights != view.permissions:
+                return None
+            view.build = build
+            view.is_outdated = False
+            view.round_number = inputs.number
+            return build.resources
 
     async def wait(
         self, registry: Registry, wanted: ResourceRequest, version: str, wait_s: float, trust_domain: str = ""
@@ -251,7 +288,7 @@ class Discovery:
         """Block until the response may differ from `version`, `wait_s` seconds pass, or the node stops."""
         view = self._view(registry, JSON, trust_domain)
         view.polled_at = registry.clock.now()
-        self._start(view, registry, JSON)
+        self._start(view, registry)
         resources = view.resources
         if resources is not None:
             found, _ = await steps.run(resources.answering(wanted))
@@ -271,31 +308,31 @@ class Discovery:
             if not held.clients and view.held.get(wanted) is held:
                 del view.held[wanted]
 
-    def _start(self, view: _View, registry: Registry, form: ResourceEncoding) -> None:
-        if view.following is None or view.following.done():
-            view.following = asyncio.create_task(self._follow(view, registry, form, view.resources))
+    def _start(self, view: _View, registry: Registry) -> None:
+        if not view.is_followed:
+            view.following = asyncio.create_task(self._follow(view, registry, view.resources))
 
-    async def _follow(
-        self, view: _View, registry: Registry, form: ResourceEncoding, previous: Resources | None
-    ) -> None:
+    async def _follow(self, view: _View, registry: Registry, previous: Resources | None) -> None:
         """While clients wait, rebuild the resources after each change and wake the affected clients."""
         clock = registry.clock
         try:
-            permissions = registry.rights
-            seen = _admission_state(registry)
-            while not registry.stopping and registry.rights == permissions:
-                began = clock.now()
-                if view.is_idle and began > view.polled_at + _LINGER_S:
+            admission = _admission_state(registry)
+            while not registry.stopping and registry.rights == view.permissions:
+                if view.is_idle and clock.now() > view.polled_at + _LINGER_S:
                     break
-                resources = await self._rebuild(view, registry, form)
-                took_s = clock.now() - began
+                resources = await self._rebuild(view, registry, may_lag=True)
+                if resources is None:
+                    break
                 woken = 0
                 if previous is None or resources.serial != previous.serial:
                     woken = self._wake_streams(view) + await steps.run(self._wake_outdated(view, resources))
-                previous = resources
-                if seen != (seen := _admission_state(registry)):
+                if (current := _admission_state(registry)) != admission:
+                    admission = current
                     self._wake_all(view)
-                await asyncio.sleep(min(max(_PAUSE_FACTOR * took_s, woken * _CLIENT_PAUSE_S), _PAUSE_S_MAX))
+                if resources is not previous:
+                    self._pause.note_work(view.round_number, view.rebuild_s, woken)
+                previous = resources
+                await self._pause.wait()
                 wait_s = max(0.0, min(_POLL_S, resources.until - clock.wall()))
                 after = ReadOptions("stale", index=resources.index, wait_s=wait_s)
                 await _next_change(view, registry, after)

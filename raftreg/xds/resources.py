@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
-from itertools import chain, islice
+from itertools import chain, count, islice
 from typing import Final, NamedTuple, TypeVar
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
@@ -102,6 +102,7 @@ _HOST: Final = lazy_pattern(r"[a-z0-9_]([a-z0-9_.-]*[a-z0-9_])?")  # names that 
 _CACHED_BYTES_MAX: Final = 2 << 20  # per kind: the cached responses to requests that name their resources
 _HASHED_AT_ONCE: Final = 1 << 19  # bytes
 _AT_ONCE: Final = 1000  # names or resources to copy per step
+_SERIALS: Final = count()
 
 
 class Traffic(FrozenStruct, frozen=True):
@@ -191,7 +192,7 @@ class Resources:
         self.index = 0
         self.until = math.inf
         self.routes_at = 0.0
-        self.serial = 0  # incremented when any resource changes
+        self.serial = next(_SERIALS)  # equal only to that of a predecessor with the same resources
         self.encoded = encoded
         self.problems: Collection[Problem] = ()
         self.hosts: Mapping[str, ServiceRoutes] = {}
@@ -219,7 +220,8 @@ class Resources:
         if self.hosts is former.hosts or self.hosts == former.hosts:
             same.add("listeners")
             self.hosts = former.hosts
-        self.serial = former.serial + (len(same) < len(envoy.TYPE_URLS))
+        if len(same) == len(envoy.TYPE_URLS):
+            self.serial = former.serial
         self.answers |= {
             resource_request: cached
             for resource_request, cached in former.answers.items()
@@ -230,6 +232,19 @@ class Resources:
         for request, cached in former._selections.items():
             if request.kind in same:
                 self._selections[request] = cached
+
+    def can_follow(self, former: "Resources | None", now: float) -> bool:
+        """Return whether clients with `former` may get these resources, although they were built from others.
+
+        History matters while subsets drain, which those clients may never have seen, and while routes change.
+        """
+        if self.draining or self.routing is None:
+            return False
+        if former is None or former.routing is None:
+            return True
+        if former.routing.entries != self.routing.entries or former.routes_at > max(now, self.routes_at):
+            return False
+        return not _draining_rules(now, self.routing.rules, former)
 
     def all_of(self, kind: Kind) -> Mapping[str, object]:
         """Return the source of a resource type. It is the same object while nothing changes."""

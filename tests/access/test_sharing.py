@@ -75,7 +75,12 @@ async def enable_acls_and_mesh(node):
 
 
 async def register(node, host, name, port=80, status="passing"):
-    service = {"Service": name, "Port": port, "Address": "10.0.0.2", "Connect": {"Native": port % 2 == 0}}
+    service = {
+        "Service": name,
+        "Port": port,
+        "Address": f"10.0.1.{NODES.index(host)}",
+        "Connect": {"Native": port % 2 == 0},
+    }
     check = {"CheckID": name, "Name": name, "ServiceID": name, "Status": status}
     body = {"Node": host, "Address": "10.0.0.1", "Service": service, "Check": check}
     await admin(node, "PUT", "/v1/catalog/register", body)
