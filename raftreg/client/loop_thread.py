@@ -14,6 +14,8 @@ from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import Future
 from typing import Any, Final, TypeVar
 
+# Its fork hooks must be registered first, or the loop's new thread would inherit the signals that they block.
+import raftreg.client.shutdown  # noqa: F401
 import raftreg.client.uwsgi_hooks as uwsgi_hooks
 from raftreg.client.threads import DaemonExecutor, loop_hidden_from_other_greenlets
 

@@ -1,7 +1,8 @@
 """Deregisters this process's instances when it gets a stop signal.
 
 Servers close their port on SIGTERM and only then run shutdown hooks. So this module intercepts the signal, deregisters
-and drains while the server keeps serving, and then passes the signal on. A repeated signal is passed on immediately.
+and drains while the server keeps serving, and then passes the signal on. A repeated signal is passed on immediately,
+except for the SIGTERM that a master process forwards to its workers.
 """
 
 import asyncio
@@ -45,6 +46,11 @@ class GracefulShutdown:
         self._registrations: set[OwnInstance] = set()
         self._previous_handlers: dict[int, _PreviousHandler] = {}  # by signal
         self._received_signals: set[int] = set()
+        self._is_draining = False
+        self._blocked_for_fork: dict[int, set[signal.Signals]] = {}  # by thread
+        self.has_master = (
+            False  # whether this process is a worker that its server's master stops with SIGTERM
+        )
 
     @property
     def precedes_server(self) -> bool:
@@ -100,6 +106,16 @@ class GracefulShutdown:
                 self._previous_handlers[number] = _PreviousHandler(loop=None, handler=handler)
                 signal.signal(number, self._on_signal)
 
+    def block_for_fork(self) -> None:
+        """Hold back the intercepted signals. Python would drop one that reaches the child before `forget` has run."""
+        if self._previous_handlers:
+            already_blocked = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
+            self._blocked_for_fork[threading.get_ident()] = set(_SIGNALS) - already_blocked
+
+    def unblock_after_fork(self) -> None:
+        """Undo `block_for_fork`."""
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, self._blocked_for_fork.pop(threading.get_ident(), ()))
+
     def forget(self) -> None:
         """In a forked child, drop the parent's registrations and signals, and stop intercepting.
 
@@ -108,12 +124,19 @@ class GracefulShutdown:
         """
         self._registrations.clear()
         self._received_signals.clear()
-        for number, previous in list(self._previous_handlers.items()):
-            if previous.loop is None:
-                self._restore_handler(number)
+        self._is_draining = False
+        self.has_master = False
+        try:
+            for number, previous in list(self._previous_handlers.items()):
+                if previous.loop is None:
+                    self._restore_handler(number)
+        finally:
+            self.unblock_after_fork()
 
     def _on_signal(self, number: int, frame: FrameType | None = None) -> None:
         """Handle a signal: start deregistration the first time, and pass it on the second time."""
+        if number == signal.SIGTERM and self.has_master and self._is_draining and self._registrations:
+            return  # systemd signals all processes of a server, and then the master signals its workers too.
         if number in self._received_signals or not self._registrations:
             self._received_signals.clear()
             self._restore_handlers()
@@ -121,6 +144,7 @@ class GracefulShutdown:
             return
         self._received_signals.add(number)
         if len(self._received_signals) == 1:  # Ctrl-C reaches a worker, and then its parent sends SIGTERM.
+            self._is_draining = True
             registrations = list(self._registrations)
             asyncio.run_coroutine_threadsafe(self._end(registrations, number), registrations[0].loop)
 
@@ -130,6 +154,7 @@ class GracefulShutdown:
         for result in await asyncio.gather(*map(asyncio.wrap_future, leaving), return_exceptions=True):
             if result is not None:
                 log.error("cannot deregister an instance, so it expires with its TTL", exc_info=result)
+        self._is_draining = False
         if number in self._received_signals:
             # `_on_signal` takes this for a repeated signal, and passes it to the server's handler.
             os.kill(os.getpid(), number)
@@ -187,4 +212,8 @@ def _loop_handler(loop: asyncio.AbstractEventLoop | None, number: int) -> Any:
 
 
 stopping: Final = GracefulShutdown()
-os.register_at_fork(after_in_child=stopping.forget)
+os.register_at_fork(
+    before=stopping.block_for_fork,
+    after_in_parent=stopping.unblock_after_fork,
+    after_in_child=stopping.forget,
+)

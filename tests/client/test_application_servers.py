@@ -8,6 +8,7 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 import urllib.request
 from contextlib import contextmanager, suppress
 from http.client import HTTPException
@@ -134,6 +135,21 @@ def test_application_is_registered_and_current_from_start_to_sigterm(name, node,
         server.wait(60)
         eventually(lambda: not registry.lookup(name).all)  # long before the TTL expires
     assert "Traceback" not in capfd.readouterr().err
+
+
+@pytest.mark.parametrize("name", ["gunicorn-sync", "uvicorn"])
+def test_workers_drain_when_all_processes_get_sigterm(name, node, registry, tmp_path):
+    """systemd signals every process, and then the master signals its workers again."""
+    port = free_port()
+    service = f"systemd-{name}"
+    command = SERVERS[name].format(port=port)
+    with running(command, tmp_path, node, SERVICE=service, PORT=str(port), DRAIN_S="60") as server:
+        workers_that_see(0, port, 2)
+        eventually(lambda: registry.lookup(service))
+        os.killpg(server.pid, signal.SIGTERM)
+        eventually(lambda: not registry.lookup(service).all)
+        time.sleep(1.5)  # Both masters pass the signal on within a second.
+        assert describe(port)
 
 
 @needs_uwsgi

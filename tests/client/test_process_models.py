@@ -215,6 +215,23 @@ def test_sigterm_ends_a_child_that_is_busy_outside_python(run):
     assert f"{signal.SIGTERM:d}" == run(program)
 
 
+def test_sigterm_right_after_the_fork_ends_the_child(run):
+    """Python drops a signal that its own handler has caught before the child is set up."""
+    program = """
+        server = socket.create_server(("127.0.0.1", 0))
+        statuses = set()
+        with Client().registered("hasty", port=server.getsockname()[1], drain=0):
+            for _ in range(20):
+                if not (child := os.fork()):
+                    time.sleep(1)
+                    os._exit(0)
+                os.kill(child, signal.SIGTERM)
+                statuses.add(os.wait()[1])
+        print(*statuses, len(signal.pthread_sigmask(signal.SIG_BLOCK, ())))
+    """
+    assert f"{signal.SIGTERM:d} 0" == run(program)
+
+
 def test_child_that_outlives_a_server_does_not_block_its_next_start(run):
     program = """
         from raftreg.client import plugins

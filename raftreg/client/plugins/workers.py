@@ -58,6 +58,7 @@ class Worker:
     async def enter(self) -> None:
         """Join the workers. Waits while a previous last worker is deregistering."""
         await run_blocking(fcntl.flock, self._file, fcntl.LOCK_SH)
+        stopping.has_master = await run_blocking(_has_master, self._port)
 
     async def leave(self, *, told: bool) -> AfterWorkerExit:
         """Leave the workers and report what remains. If this was the last one, none can join until `close`."""
@@ -134,6 +135,11 @@ def _accepts(port: int) -> bool:
     with socket.socket() as probe:
         probe.settimeout(0.2)
         return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+def _has_master(port: int) -> bool:
+    """Return whether this process is a worker of a server. uvicorn starts its workers before its port listens."""
+    return multiprocessing.parent_process() is not None or bool(_parent_listens(port))
 
 
 def _parent_listens(port: int) -> bool | None:

@@ -12,6 +12,7 @@ from django.urls import path
 from raftreg.client import Client, plugins
 
 SERVICE = os.environ["SERVICE"]
+DRAIN_S = float(os.environ.get("DRAIN_S", "0.1"))
 
 
 @dataclass
@@ -21,7 +22,7 @@ class Settings:
 
 registry = Client()
 application = plugins.wsgi.registered(
-    get_wsgi_application(), SERVICE, port=int(os.environ["PORT"]), registry=registry, ttl=600, drain=0.1
+    get_wsgi_application(), SERVICE, port=int(os.environ["PORT"]), registry=registry, ttl=600, drain=DRAIN_S
 )
 settings = registry.config(f"{SERVICE}/", Settings, instance=plugins.instance_id(SERVICE))
 

@@ -9,6 +9,7 @@ from fastapi import FastAPI
 from raftreg.client import AsyncClient, plugins
 
 SERVICE = os.environ["SERVICE"]
+DRAIN_S = float(os.environ.get("DRAIN_S", "0.1"))
 registry = AsyncClient()
 
 
@@ -28,7 +29,7 @@ async def lifespan(app):
 
 app = FastAPI(
     lifespan=plugins.starlette.registered(
-        SERVICE, port=int(os.environ["PORT"]), inner=lifespan, registry=registry, ttl=600, drain=0.1
+        SERVICE, port=int(os.environ["PORT"]), inner=lifespan, registry=registry, ttl=600, drain=DRAIN_S
     )
 )
 
