@@ -35,6 +35,8 @@ _DEREGISTER_S: Final = 2.0  # timeout for deregistration; after that the TTL exp
 _STARTUP_TTL_S: Final = 30.0  # TTL while a replacement worker loads; the server queues connections meanwhile
 _DEREGISTER_AFTER: Final = "1m"  # An instance without heartbeats is removed after this time.
 _LOOPBACK: Final = "127.0.0.1"
+_WILDCARD_ADDRESSES: Final = ("0.0.0.0", "::", "[::]")
+_WEIGHT_MAX: Final = 65535
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +67,26 @@ class InstanceSpec:
             raise TypeError(f"`ready` must be a function, not {type(self.ready).__name__}")
         # A string is a sequence too, but its letters are not what the caller means.
         object.__setattr__(self, "tags", (self.tags,) if isinstance(self.tags, str) else tuple(self.tags))
+        # With an empty address, the instances on all hosts would have the same ID.
+        object.__setattr__(self, "address", self.address or None)
+        self._check_options()
+
+    def _check_options(self) -> None:
+        """Raise now for values that would otherwise fail in the background, or only when the program ends."""
+        if self.address in _WILDCARD_ADDRESSES:
+            raise ValueError(
+                f"`address` must be one that callers can reach, not {self.address}. Omit it for the default."
+            )
+        # The nodes take None for an empty string.
+        if not all(isinstance(tag, str | None) for tag in self.tags):
+            raise TypeError(f"`tags` must be strings, not {self.tags!r}")
+        for key, value in dict(self.meta or {}).items():
+            if not isinstance(value, str | None):
+                raise TypeError(f"`meta` must have strings as values, but {key!r} is {type(value).__name__}")
+        if self.weight not in range(1, _WEIGHT_MAX + 1):
+            raise ValueError(f"`weight` must be an integer from 1 to {_WEIGHT_MAX}, not {self.weight!r}")
+        if not isinstance(self.drain, int | float):
+            raise TypeError(f"`drain` must be a number of seconds, not {self.drain!r}")
 
     def id_at(self, address: str) -> str:
         """Return the ID of the instance at this address."""

@@ -156,11 +156,18 @@ def _convert_reading(value: Any, hint: Any) -> Any:
     if container is dict:
         pairs = msgspec.convert(value, dict).items()
         key_types, value_types = item_types
-        return {_convert(key, key_types): _convert(item, value_types) for key, item in pairs}
+        return {_convert(key, key_types): _convert_item(item, value_types) for key, item in pairs}
     items = msgspec.convert(value, list)
     if len(item_types) == 1:  # also `tuple[int]`, which is often written for `tuple[int, ...]`
         item_types *= len(items)
-    return container(_convert(item, members) for item, members in zip(items, item_types, strict=True))
+    return container(_convert_item(item, members) for item, members in zip(items, item_types, strict=True))
+
+
+def _convert_item(item: Any, members: list[Any]) -> Any:
+    """Convert an item of a JSON value. JSON has its own `null`, so an empty string stays a string if it may."""
+    if item in _NONE and str in members:
+        return item
+    return _convert(item, members)
 
 
 def _readings(text: str) -> Iterator[Any]:

@@ -50,3 +50,24 @@ def test_invalid_keys_and_ports_are_named_in_the_error():
             registry.kv.put("limit", 5)
         with pytest.raises(ValueError, match='"web" at port 70000'):
             registry.registered("web", port=70000).__enter__()
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("meta", {"version": 2}),
+        ("tags", [2]),
+        ("weight", 0),
+        ("address", "0.0.0.0"),
+        ("drain", "2"),
+    ],
+)
+def test_a_registration_that_can_never_work_is_rejected_at_the_call(name, value):
+    with pytest.raises((TypeError, ValueError), match=f"^`{name}` must"):
+        AsyncClient("127.0.0.1:1").registered("web", port=1, **{name: value})
+
+
+def test_an_empty_address_means_the_default(node):
+    """It may come from an unset variable. Otherwise the instances on all hosts would share one ID."""
+    with Client(node.address) as registry, registry.registered("unset", port=1, address="") as me:
+        assert "unset-127.0.0.1-1" == me.id

@@ -90,6 +90,7 @@ def load(model, keys):
         (bytes | None, b"\xff\n", b"\xff\n"),
         (list[bytes], '["abcd"]', [b"abcd"]),
         (list[int], '["007"]', [7]),
+        (list[str | None], '["", "null", null]', ["", "null", None]),
         (dict[str, bool], '{"a": "on", "b": "no"}', {"a": True, "b": False}),
         (dict[str, object], '{"a": 1}', {"a": 1}),
         (dict[str, list[int] | set[int]], '{"a": [1]}', {"a": [1]}),
