@@ -1,15 +1,16 @@
 """Paces the watchers of a large result that keeps changing, such as a service during a deployment.
 
-A change after a quiet period is sent at once, and starts a pause. Watchers that have received it get further changes
-together when the pause ends. So the work of the node and the traffic of a client are bounded, whatever the rate of
-changes. A watcher that is further behind is never held.
+A change after a quiet period is sent at once, and starts a pause. Watchers that have received it wait for the end of
+the pause, and then all get the result of that moment. If it has changed, the next pause begins. So the work of the node
+and the traffic of a client are bounded, whatever the rate of changes.
 
 Only lists of the catalog are paced. Keys and sessions are not, because lock holders watch them.
 """
 
 import asyncio
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
+from raftreg.registry.read_cache import Encodings, ResultCache, Sharing
 from raftreg.registry.watch import Watches
 from raftreg.state import QueryResult, StateQuery, Topic, queries
 
@@ -31,34 +32,54 @@ _PACED: Final = (
 )
 
 
-class _Pause(NamedTuple):
-    sent_index: int  # of the result that was sent when the pause began
-    topic: Topic  # notified when it ends
+class Pause:
+    """A period in which the watchers of one query get no response."""
+
+    def __init__(self, first_index: int, topic: Topic) -> None:
+        self.first_index = first_index  # of the change that began this series of pauses
+        self.topic = topic  # notified when the pause ends
+        self.result: tuple[QueryResult[Any], Encodings] | None = None  # at that moment
+        # For each waiting request, the index that it has and the identical requests that may join it.
+        self.watchers: dict[object, tuple[int, Sharing | None]] = {}
 
 
 class Pacer:
     """The pauses of one node, by query."""
 
-    def __init__(self, watch: Watches) -> None:
+    def __init__(self, watch: Watches, results: ResultCache) -> None:
         self._watch = watch
-        self._pauses: dict[StateQuery[Any], _Pause] = {}
+        self._results = results
+        self._pauses: dict[StateQuery[Any], Pause] = {}
         self._count = 0
 
-    def pause_for(self, query: StateQuery[Any], index: int) -> Topic | None:
-        """Return the topic that a watcher with the result of `index` must wait for, or None if it need not wait."""
+    def pause_for(self, query: StateQuery[Any], index: int) -> Pause | None:
+        """Return the pause for a watcher with the result of `index`. One that lacks the first change does not wait."""
         pause = self._pauses.get(query)
-        return pause.topic if pause is not None and index >= pause.sent_index else None
+        return pause if pause is not None and index >= pause.first_index else None
 
     def note_sent(self, query: StateQuery[Any], result: QueryResult[Any]) -> None:
-        """Start a pause after a waiting watcher got a change, unless one is running or the result is small."""
+        """Begin a pause after a waiting watcher got a change, unless one is running."""
         subject = query.query if type(query) is queries.WithConfig else query
-        if type(subject) not in _PACED or query in self._pauses:
-            return
-        pause_s = min(len(result.value) * PAUSE_PER_ROW_S, PAUSE_S_MAX)
+        if type(subject) in _PACED and query not in self._pauses:
+            self._begin(query, result, result.index)
+
+    def _begin(self, query: StateQuery[Any], sent: QueryResult[Any], first_index: int) -> None:
+        pause_s = min(len(sent.value) * PAUSE_PER_ROW_S, PAUSE_S_MAX)
         if pause_s >= _PAUSE_S_MIN:
             self._count += 1
-            self._pauses[query] = _Pause(result.index, ("pause", str(self._count)))
+            self._pauses[query] = Pause(first_index, ("pause", str(self._count)))
             asyncio.get_running_loop().call_later(pause_s, self._end, query)
 
     def _end(self, query: StateQuery[Any]) -> None:
-        self._watch.notify((self._pauses.pop(query).topic,))
+        pause = self._pauses.pop(query)
+        if not pause.watchers:
+            return
+        # Waking the watchers takes many event loop iterations. They must not each cause a newer result to be encoded.
+        pause.result = self._results.find(query)
+        found, _ = pause.result
+        outdated = [sharing for index, sharing in pause.watchers.values() if index < found.index]
+        for sharing in filter(None, outdated):
+            sharing.end()  # A request that arrives from now on may need a later result.
+        if outdated:
+            self._begin(query, found, pause.first_index)
+        self._watch.notify((pause.topic,))

@@ -24,7 +24,7 @@ from raftreg.consensus import Consensus, QuickStatus
 from raftreg.errors import NoLeader, Refused, Removed, copy_error
 from raftreg.registry.leader_rpc import LeaderChanges
 from raftreg.registry.member_advice import NOT_CAUGHT_UP, REMOVAL_POLL_S, LeaderContact, check_not_removed
-from raftreg.registry.pacing import Pacer
+from raftreg.registry.pacing import Pacer, Pause
 from raftreg.registry.read_cache import CachedRead, Encodings, ReadMode, ReadOptions, ReadResult, ResultCache
 from raftreg.registry.replica import EVERY_COMMAND, Replica
 from raftreg.registry.watch import BESIDE, Waiter
@@ -231,7 +231,7 @@ class Reader:
         self._clock = clock
         self._timeout_s = timeout_s
         self._results = ResultCache(replica.state)
-        self._pacer = Pacer(replica.watch)
+        self._pacer = Pacer(replica.watch, self._results)
         self.standing = LeaderContact(consensus, clock, timeout_s)
         self._rounds = {
             confirm: ReadRounds(consensus, changes, confirm, timeout_s, self.standing)
@@ -361,36 +361,43 @@ class Reader:
         sharing = options.sharing if not options.min_index and options.max_stale_s is None else None
         if sharing is not None:
             sharing.begin(self, options.mode, deadline)
+        pause: Pause | None = None  # the one that this query has waited for
         try:
             while True:
-                found, encodings = self._results.find(query)
-                have_permissions_changed = permit is not None and not permit.is_current()
-                if self.stopping or have_permissions_changed:
-                    return found, encodings
-                if found.index <= options.index:
+                if self.stopping or (permit is not None and not permit.is_current()):
+                    return self._results.find(query)
+                if pause is not None and pause.result is not None and pause.result[0].index > options.index:
+                    return pause.result
+                pause = self._pause_for(query, options)
+                if pause is None:
+                    found, encodings = self._results.find(query)
+                    if found.index > options.index:
+                        if options.may_be_paced:
+                            self._pacer.note_sent(query, found)
+                        return found, encodings
                     topics = query.topics() + self._sibling_topic(query, found)
-                elif pause := self._pause_for(query, options):
-                    topics = (pause,)
+                    del found, encodings  # as in `read`
                 else:
-                    if options.may_be_paced:
-                        self._pacer.note_sent(query, found)
-                    return found, encodings
-                del found, encodings  # as in `read`
+                    topics = (pause.topic,)
                 if options.mode != "stale":
                     check_not_removed(self._consensus)
                     self.standing.check_not_cut_off()
                     self._schedule_removal_check()
                 waiter = self._watch.register(topics + permit_topics)
+                if pause is not None:
+                    pause.watchers[waiter] = options.index, sharing
                 try:
                     if not await self._await_change(waiter, deadline):
                         return self._results.find(query)
                 finally:
                     self._watch.remove(waiter)
+                    if pause is not None:
+                        del pause.watchers[waiter]
         finally:
             if sharing is not None:
                 sharing.end()
 
-    def _pause_for(self, query: "StateQuery[T]", options: ReadOptions) -> Topic | None:
+    def _pause_for(self, query: "StateQuery[T]", options: ReadOptions) -> Pause | None:
         return self._pacer.pause_for(query, options.index) if options.may_be_paced else None
 
     def _sibling_topic(self, query: "StateQuery[T]", found: QueryResult[T]) -> tuple[Topic, ...]:

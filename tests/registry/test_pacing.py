@@ -5,6 +5,7 @@ from itertools import count
 
 import pytest
 
+from raftreg.http.shared_waits import SharedWait, SharedWaits
 from raftreg.model import Node, Service
 from raftreg.registry import ReadOptions, pacing
 from raftreg.state.commands import KVOperand, KVSet, Register, Transaction, TxnOperation
@@ -63,6 +64,36 @@ async def test_changes_during_a_pause_are_sent_together_when_it_ends(node, *, lo
 
 
 @async_test(run)
+async def test_watchers_of_a_pause_get_one_result_and_later_requests_cannot_join_them(node, *, long_pause):
+    index = await first_change(node)
+    waits = SharedWaits()
+    options = ReadOptions(index=index, wait_s=600.0, may_be_paced=True, sharing=SharedWait(waits, b"request"))
+    watchers = [asyncio.create_task(node.registry.read(WEB, options)) for _ in range(200)]
+    index = await add_instances(node)
+    await turns(20)
+    assert waits.open
+    node.registry._reader._pacer._end(WEB)
+    assert not waits.open
+    await add_instances(node)
+    assert not all(watcher.done() for watcher in watchers)
+    assert {index} == {result.index for result in await asyncio.gather(*watchers)}
+    held = await watch(node, index)
+    assert not held.done()
+    held.cancel()
+
+
+@async_test(run)
+async def test_change_after_a_quiet_pause_is_sent_at_once(node, *, long_pause):
+    watcher = await watch(node, await first_change(node))
+    node.registry._reader._pacer._end(WEB)
+    await turns(20)
+    assert not watcher.done()
+    index = await add_instances(node)
+    await turns(20)
+    assert index == watcher.result().index
+
+
+@async_test(run)
 async def test_pause_is_bounded_for_any_size(node, *, monkeypatch):
     assert pacing.PAUSE_S_MAX <= 0.25
     monkeypatch.setattr(pacing, "PAUSE_PER_ROW_S", 6.0)
@@ -79,7 +110,7 @@ async def test_small_result_is_not_paced(node):
 
 
 @async_test(run)
-async def test_pause_holds_only_http_watchers_that_are_up_to_date(node, *, long_pause):
+async def test_pause_holds_only_http_watchers_that_have_the_first_change(node, *, long_pause):
     index = await first_change(node)
     last_index = await add_instances(node)
     request = asyncio.create_task(node.get(f"/v1/health/service/web?index={index}"))
