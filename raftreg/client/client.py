@@ -261,7 +261,8 @@ class AsyncClient:
         """
         self._requests.require_loop()
         settings = FollowedSettings(self._requests, self._disk_cache, prefix, model, instance)
-        self._config_watches.append(settings)
+        still_open = [other for other in self._config_watches if not other._is_closed]
+        self._config_watches = [*still_open, settings]
         await settings.begin(self._timeout_s)
         return settings
 

@@ -67,6 +67,7 @@ class FollowedSettings(Generic[T]):
         self._settings = ValidSettings(prefix, model)
         self._watches = requests.watches
         self._instance = instance
+        self._is_closed = False
         self._parameters: dict[str, object] = {"recurse": True, "instance": instance} | self._confirmation()
         path = "/v1/kv/" if instance is None else "/v1/raftreg/kv/value/"
         request = RegistryRequest("GET", path + prefix, self._parameters, accept=(200, 404))
@@ -134,6 +135,7 @@ class FollowedSettings(Generic[T]):
 
     async def close(self) -> None:
         """Stop watching. `value` remains readable."""
+        self._is_closed = True
         await self._watch.stop()
 
     async def _apply(self, rows: list[Row]) -> None:

@@ -1,7 +1,9 @@
 """Watches survive exceptions and outages, report them once, and end with their client."""
 
 import asyncio
+import gc
 import logging
+import weakref
 
 import pytest
 
@@ -117,3 +119,13 @@ def test_outage_of_the_event_stream_names_its_route(monkeypatch):
     with registry:
         eventually(lambda: "refused the connection" in str(registry.health().watches[0].error))
         assert "GET /v1/raftreg/events" in registry.health().watches[0].error
+
+
+async def test_closed_settings_do_not_pile_up(node):
+    async with AsyncClient(node.address) as registry:
+        settings = await registry.config("closed/", Pool)
+        await settings.close()
+        reference = weakref.ref(settings)
+        settings = await registry.config("closed/", Pool)
+        gc.collect()
+        assert reference() is None
