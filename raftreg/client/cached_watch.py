@@ -135,7 +135,7 @@ class CachedWatch:
     ) -> ChangeSubscription:
         """Call back with `read()` now and after each change. Any thread may call this."""
         subscription = ChangeSubscription(
-            self.state.subject, read, is_same, callback, self._subscriptions.discard
+            self.state.subject, read, is_same, callback, self._subscriptions.discard, self._requests.clock
         )
         self._subscriptions.add(subscription)
         subscription._notify()

@@ -4,11 +4,11 @@ import inspect
 import logging
 import os
 import threading
-import time
 from collections.abc import Callable
 from typing import Any, Self
 
 from raftreg.client.supervision import log_recovery
+from raftreg.clock import Clock
 
 log = logging.getLogger("raftreg.client")
 
@@ -27,12 +27,14 @@ class ChangeSubscription:
         is_same: Callable[[Any, Any], bool],
         callback: Callable[[Any], object],
         on_close: Callable[["ChangeSubscription"], object],
+        clock: Clock,
     ) -> None:
         if not _is_synchronous_function(callback):
             raise TypeError(
                 "`callback` must be a synchronous function. In asynchronous code, iterate over `watch`."
             )
         self._subject = subject
+        self._clock = clock
         self._read = read
         self._is_same = is_same
         self._delivered: object = None
@@ -65,7 +67,7 @@ class ChangeSubscription:
         if self._pid != os.getpid():
             return  # The lock and the call belong to the parent process.
         with self._lock:
-            if self._is_stuck or not self._has_news or time.monotonic() - self._called_at < limit_s:
+            if self._is_stuck or not self._has_news or self._clock.now() - self._called_at < limit_s:
                 return
             self._is_stuck = True
         log.warning(
@@ -80,7 +82,7 @@ class ChangeSubscription:
         with self._lock:
             self._has_news = True
             if not self._has_thread:
-                self._called_at = time.monotonic()
+                self._called_at = self._clock.now()
                 threading.Thread(target=self._deliver, name=f"raftreg: {self._subject}", daemon=True).start()
                 self._has_thread = True
 
@@ -92,7 +94,7 @@ class ChangeSubscription:
                     self._has_thread = False
                     return
                 self._has_news = False
-                self._called_at = time.monotonic()
+                self._called_at = self._clock.now()
                 was_stuck = self._is_stuck
                 self._is_stuck = False
             if was_stuck:

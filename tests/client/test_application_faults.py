@@ -79,6 +79,7 @@ def test_disk_cache_that_hangs_is_reported(node, monkeypatch, caplog, tmp_path, 
         eventually(lambda: logged(caplog, "WARNING", "`cache_dir`"))
         release.set()
         eventually(lambda: registry.health().ok)
+    assert logged(caplog, "INFO", "has recovered")
 
 
 def test_callback_that_hangs_is_reported_once(node, monkeypatch, caplog, release):
