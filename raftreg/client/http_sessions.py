@@ -152,6 +152,12 @@ class _BalancedSession(_WithoutFinalizer, aiohttp.ClientSession):
         _requested_url.set(url)
         return url
 
+    async def _request(self, *arguments: Any, **options: Any) -> ClientResponse:
+        """Keep balancing a request that has its own middlewares, which aiohttp uses instead of the session's."""
+        if options.get("middlewares") is not None:
+            options["middlewares"] = (*options["middlewares"], *self._middlewares)
+        return await super()._request(*arguments, **options)
+
 
 class ServiceSessions:
     """A client's sessions. Those of one service and identity share a connection pool."""

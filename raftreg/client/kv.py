@@ -43,13 +43,13 @@ class AsyncKeyValues:
 
     async def get(self, key: str) -> Entry | None:
         """Return the entry, or None if the key does not exist."""
-        request = RegistryRequest("GET", f"/v1/kv/{key}", accept=(200, 404))
+        request = RegistryRequest("GET", f"/v1/kv/{_checked(key)}", accept=(200, 404))
         reply = await self._requests.send(request, self._timeout_s)
         return entry_of(reply.json()[0]) if reply.status == 200 else None
 
     async def list(self, prefix: str = "") -> tuple[Entry, ...]:
         """Return the entries under the prefix that the token may read, sorted by key."""
-        request = RegistryRequest("GET", f"/v1/kv/{prefix}", {"recurse": True}, accept=(200, 404))
+        request = RegistryRequest("GET", f"/v1/kv/{_checked(prefix)}", {"recurse": True}, accept=(200, 404))
         reply = await self._requests.send(request, self._timeout_s)
         if reply.status == 404 and not self._has_reported_hidden_keys:
             # This is not an error, because the token may be meant to read only a part of the prefix.
@@ -74,7 +74,9 @@ class AsyncKeyValues:
         if not isinstance(body, bytes | bytearray | memoryview):
             raise TypeError(f"the value of {key} is {type(value).__name__}: write bytes or text")
         parameters = {"cas": cas, "flags": flags or None}
-        request = RegistryRequest("PUT", f"/v1/kv/{key}", parameters, body, headers=author_headers(None, why))
+        request = RegistryRequest(
+            "PUT", f"/v1/kv/{_checked(key)}", parameters, body, headers=author_headers(None, why)
+        )
         reply = await self._requests.send(request, self._timeout_s)
         if reply.json() is not True:
             raise Conflict(key, cas or 0)
@@ -85,7 +87,9 @@ class AsyncKeyValues:
     ) -> None:
         """Delete a key, or with `recurse` all keys that begin with it. Raises Conflict as `put` does."""
         parameters = {"cas": cas, "recurse": recurse}
-        request = RegistryRequest("DELETE", f"/v1/kv/{key}", parameters, headers=author_headers(None, why))
+        request = RegistryRequest(
+            "DELETE", f"/v1/kv/{_checked(key)}", parameters, headers=author_headers(None, why)
+        )
         reply = await self._requests.send(request, self._timeout_s)
         if reply.json() is not True:
             raise Conflict(key, cas or 0)
@@ -130,7 +134,7 @@ class AsyncKeyValues:
 
     async def history(self, key: str) -> tuple[HistoryEntry, ...]:
         """Return the versions of a key, newest first. A key without a rule has none."""
-        request = RegistryRequest("GET", f"/v1/raftreg/kv/history/{key}", accept=(200, 404))
+        request = RegistryRequest("GET", f"/v1/raftreg/kv/history/{_checked(key)}", accept=(200, 404))
         reply = await self._requests.send(request, self._timeout_s)
         return tuple(_version_of(key, row) for row in reply.json()) if reply.status == 200 else ()
 
@@ -225,7 +229,7 @@ class KeyUpdate:
 
 def follow_keys(requests: Requests, prefix: str) -> AsyncGenerator[tuple[Entry, ...]]:
     """Yield all entries whose key begins with the prefix, and again whenever one changes."""
-    request = RegistryRequest("GET", f"/v1/kv/{prefix}", {"recurse": True}, accept=(200, 404))
+    request = RegistryRequest("GET", f"/v1/kv/{_checked(prefix)}", {"recurse": True}, accept=(200, 404))
     followed = FollowedRows(requests, request, KEYS, f"key:read:{prefix}")
     state = requests.watches.new_state(f'watch of the keys under "{prefix}"')
     last: list[Row] | None = None
@@ -245,6 +249,13 @@ def follow_keys(requests: Requests, prefix: str) -> AsyncGenerator[tuple[Entry, 
                 yield entries
 
     return requests.watches.iterate(state, resume)
+
+
+def _checked(key: object) -> object:
+    """Reject a key whose text in a URL is not what the caller means. That of a number or a UUID is."""
+    if key is None or isinstance(key, bytes | bytearray):
+        raise TypeError(f"a key must be a string, not {key!r}")
+    return key
 
 
 def entry_of(row: dict[str, Any]) -> Entry:

@@ -58,3 +58,17 @@ def test_http_write_is_retried_only_if_it_was_never_sent(node):
         asyncio.run(run())
         asyncio.run(run())
     assert ["once", "once"] == seen
+
+
+async def test_a_request_with_its_own_middleware_is_still_balanced(node):
+    async def record(request, handler):
+        paths.append(request.url.path)
+        return await handler(request)
+
+    paths = []
+    with Program() as program:
+        node.register("with-middleware", program.port)
+        async with AsyncClient(node.address) as registry:
+            response = await registry.http("with-middleware").get("/", middlewares=[record])
+            assert program.port == (await response.json())["port"]
+    assert ["/"] == paths

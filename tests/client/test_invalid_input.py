@@ -71,3 +71,12 @@ def test_an_empty_address_means_the_default(node):
     """It may come from an unset variable. Otherwise the instances on all hosts would share one ID."""
     with Client(node.address) as registry, registry.registered("unset", port=1, address="") as me:
         assert "unset-127.0.0.1-1" == me.id
+
+
+@pytest.mark.parametrize("key", [None, b"limit"])
+@pytest.mark.parametrize("method", ["get", "list", "put", "delete", "history"])
+def test_a_key_that_is_not_text_is_rejected(node, method, key):
+    """Otherwise the call would succeed, for the key `None` or `b'limit'`."""
+    arguments = [key, "5"] if method == "put" else [key]
+    with Client(node.address) as registry, pytest.raises(TypeError, match="a key must be a string"):
+        getattr(registry.kv, method)(*arguments)

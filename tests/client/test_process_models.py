@@ -249,8 +249,9 @@ def test_child_that_outlives_a_server_does_not_block_its_next_start(run):
         signal.alarm(20)
         asyncio.run(serve())
         asyncio.run(serve())
+        print("started twice")
     """
-    run(program)
+    assert "started twice" == run(program)
 
 
 def test_sigterm_deregisters_a_synchronous_program(run, node):
