@@ -13,6 +13,7 @@ from typing import Final, cast
 from raftreg.clock import cpu_stopwatch, stopwatch
 from raftreg.errors import Overloaded
 from raftreg.formats.json_text import json_bytes
+from raftreg.http.encoded_rows import EncodedRows, gzip_rows
 from raftreg.runtime.event_loop import JobScheduler
 from raftreg.runtime.memory import FreedInSteps
 from raftreg.structs import FrozenStruct
@@ -28,7 +29,7 @@ _AT_ONCE_BYTES: Final = 512 * 1024  # about 700 instances, which take 3 ms to co
 _GZIP_LEVEL: Final = 1
 _GZIP_WINDOW: Final = 31  # selects the gzip container
 
-Row = object  # a value, a (name, value) pair of an object, or LEFT_OUT
+Row = object  # a value, a (name, value) pair of an object, EncodedRows, or LEFT_OUT
 # Placeholder for a row that the filter excludes. It counts towards ROWS_MAX, because filtering takes time too.
 LEFT_OUT: Final = object()
 
@@ -73,6 +74,7 @@ class LargeBody:
         self._pretty = pretty
         self._separator = b",\n" if pretty else b","
         self._encoded_rows: list[bytes] = []  # encoded rows that are not joined into a chunk yet
+        self._shared_rows: list[EncodedRows] = []  # A body has either only such rows or none.
         self._pending_bytes = 0
         self._is_empty = True
         self._chunks = FreedInSteps()
@@ -142,7 +144,7 @@ class LargeBody:
                 return self._chunks
             if self._compressed is None:
                 if self._compressing is None:
-                    self._compressing = asyncio.ensure_future(asyncio.to_thread(_compress, self._chunks))
+                    self._compressing = asyncio.ensure_future(asyncio.to_thread(self._compress_in_thread))
                 self._compressed = await asyncio.shield(self._compressing)
             return self._compressed
         finally:
@@ -151,6 +153,13 @@ class LargeBody:
                 self._encoding.cancel()
                 self._encoding = None
                 self.on_complete = None
+
+    def _compress_in_thread(self) -> FreedInSteps:
+        # Rows that are compressed separately take more bytes, which pays only for a very large body.
+        if not self._shared_rows or self.size <= _AT_ONCE_BYTES:
+            return _compress(self._chunks)
+        begin, end = self._frame.ends(pretty=False, is_empty=False)
+        return FreedInSteps(gzip_rows(self._chunks, begin, self._shared_rows, end))
 
     def _advance(self) -> bool:
         """Encode the next batch of rows. Return whether more may follow."""
@@ -163,7 +172,9 @@ class LargeBody:
                 return False
             if row is LEFT_OUT:
                 continue
-            made = self._row(row)
+            if isinstance(row, EncodedRows):
+                self._shared_rows.append(row)
+            made = row if isinstance(row, EncodedRows) else self._row(row)
             self._encoded_rows.append(made)
             size += len(made)
             if size >= BYTES_MAX:

@@ -128,10 +128,22 @@ class ReadOptions(FrozenStruct, frozen=True):
     may_be_paced: bool = False
 
 
+class _Rows(dict[Hashable, tuple[object, bytes]]):
+    """Records with their encodings, by key."""
+
+    size = 0  # bytes
+
+
+class _BodySize:
+    """Counts the cached bodies of a result and of its subsets."""
+
+    size = 0  # bytes
+
+
 class Encodings:
     """Caches the encoded response bodies of one query result, and its encoded rows."""
 
-    __slots__ = ("_cached", "_charge", "_old_rows", "_rows", "_shared_bodies", "_subject")
+    __slots__ = ("_cached", "_charge", "_old_rows", "_rows", "_shared_bodies", "_subject", "bodies")
 
     def __init__(
         self,
@@ -144,13 +156,15 @@ class Encodings:
         self._charge = charge
         self._shared_bodies = shared
         self._subject = subject
+        self.bodies = _BodySize()
         # A record and its encoding by key: of this result, and of the previous result of the query.
-        self._rows: dict[Hashable, tuple[object, bytes]] = {}
-        self._old_rows: dict[Hashable, tuple[object, bytes]] = {}
+        self._rows = _Rows()
+        self._old_rows = _Rows()
 
     def within(self, key: Hashable) -> "Encodings":
         """Return a cache for the subset of this result that `key` identifies."""
         subset = Encodings(self._charge, self._shared_bodies, (self._subject, key))
+        subset.bodies = self.bodies
         subset._rows = self._rows
         subset._old_rows = self._old_rows
         return subset
@@ -158,7 +172,7 @@ class Encodings:
     def inherit(self, previous: "Encodings") -> None:
         """Take over the rows of the query's previous result. Those that this result does not use are not passed on."""
         self._old_rows = previous._rows or previous._old_rows
-        self._rows = {}
+        self._rows = _Rows()
 
     def row(self, key: Hashable, record: T, encode: Callable[[T], bytes]) -> bytes:
         """Return the encoding of a record, which is reused while the record under `key` is unchanged."""
@@ -166,7 +180,9 @@ class Encodings:
         reused = cached[1] if cached is not None and cached[0] == record else None
         encoded = reused or encode(record)
         size = _ROW_BYTES + len(encoded)
-        if len(self._rows) * size < _ROWS_BYTES_MAX:  # an estimate: the rows of a result are of similar size
+        added = size - (_ROW_BYTES + len(self._rows[key][1]) if key in self._rows else 0)
+        if self._rows.size + added <= _ROWS_BYTES_MAX:
+            self._rows.size += added
             self._rows[key] = record, encoded
             if reused is None:
                 self._charge(size)
@@ -182,11 +198,13 @@ class Encodings:
     def keep(self, key: Hashable, body: object, size: int = 0) -> None:
         """Cache a body while the result is current. `size` is its size in bytes if it is not a `bytes` object."""
         self._cached[key] = body
-        self._charge(_key_size(key) + (len(body) if isinstance(body, bytes) else size))
+        self.charge(key, len(body) if isinstance(body, bytes) else size)
 
     def charge(self, key: Hashable, size: int) -> None:
         """Count the memory of an entry that was added to a cached object."""
-        self._charge(_key_size(key) + size)
+        size += _key_size(key)
+        self.bodies.size += size
+        self._charge(size)
 
     def share(self, key: Hashable, body: object) -> None:
         """Share a body with identical requests, for as long as one of them holds a reference to it."""
@@ -276,6 +294,8 @@ class ResultCache:
             cached = self._run(query)
             if previous is not None:
                 cached[1].inherit(previous[1])
+                # Otherwise a few versions of one large body would fill the cache, and clear all of it.
+                self._encoded_bytes = max(0, self._encoded_bytes - previous[1].bodies.size)
             put_bounded(self._long_lived, query, cached, _RESULTS_MAX)
         return cached
 

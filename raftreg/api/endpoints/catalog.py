@@ -1,6 +1,6 @@
 """/v1/catalog: register, deregister and list nodes, services and checks."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import repeat
 from operator import itemgetter
@@ -23,6 +23,7 @@ from raftreg.api.moved_records import (
 from raftreg.api.registry_calls import read, read_cached, write_in_body_datacenter
 from raftreg.api.request_options import RequestOptions, check_datacenter, parse_options
 from raftreg.api.responses import json_response, result_response, rows_response, written_response
+from raftreg.api.row_batches import REUSED_ROWS_MIN, reused_batches
 from raftreg.api.schema.catalog import DEREGISTER, REGISTER, deregister_command, register_command
 from raftreg.api.schema.central_config import merger, with_config
 from raftreg.api.schema.decode import decode_body
@@ -152,7 +153,16 @@ async def get_nodes(context: LookupContext, request: Request) -> Response:
             return LEFT_OUT
         return node_json(node, context.datacenter)
 
-    rows = partial(nearest, context, near, result.value, lambda node: node, row)
+    def nodes_json(nodes: Sequence[Node]) -> object:
+        return [node_json(node, context.datacenter) for node in nodes]
+
+    def rows() -> Iterator[object]:
+        if predicate is not None or meta or near or options.pretty or len(result.value) < REUSED_ROWS_MIN:
+            return nearest(context, near, result.value, lambda node: node, row)
+        return reused_batches(
+            result.encodings, result.value, lambda node: (context.datacenter, node.name), nodes_json
+        )
+
     variant = meta, near_variant(context, near)
     return rows_response(options, result, metered(predicate, rows), variant=variant)
 
@@ -165,7 +175,12 @@ async def get_services(context: LookupContext, request: Request) -> Response:
         return await _filtered_services(context, request, options, predicate)
     result, headers = await read_cached(context, options, ServiceTags(node_meta(request)))
 
-    response = rows_response(options, result, lambda: result.value.items(), frame=OBJECT)
+    def rows() -> Iterable[object]:
+        if options.pretty or len(result.value) < REUSED_ROWS_MIN:
+            return result.value.items()
+        return reused_batches(result.encodings, result.value.items(), itemgetter(0), dict)
+
+    response = rows_response(options, result, rows, frame=OBJECT)
     response.headers.update(headers)
     return response
 

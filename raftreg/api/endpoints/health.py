@@ -1,8 +1,8 @@
 """/v1/health: health checks, and service instances with their checks."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import cast
 
 from msgspec import Raw
@@ -22,6 +22,7 @@ from raftreg.api.filter import selectors
 from raftreg.api.registry_calls import read, read_cached
 from raftreg.api.request_options import RequestOptions, parse_bool, parse_options
 from raftreg.api.responses import json_bytes, rows_response
+from raftreg.api.row_batches import REUSED_ROWS_MIN, reused_batches
 from raftreg.api.schema.central_config import merger, with_config
 from raftreg.api.schema.encode import check_json, health_json
 from raftreg.datacenters.wan_addresses import untranslated
@@ -71,9 +72,18 @@ async def _checks(
     def row(pair: tuple[Node, Check]) -> object:
         return filtered_row(predicate, check_json(pair[1])) if has_pairs(pair[0].meta, meta) else LEFT_OUT
 
-    rows = partial(nearest, context, near, result.value, itemgetter(0), row)
+    def rows() -> Iterator[object]:
+        if predicate is not None or meta or near or options.pretty or len(result.value) < REUSED_ROWS_MIN:
+            return nearest(context, near, result.value, itemgetter(0), row)
+        checks = map(itemgetter(1), result.value)
+        return reused_batches(result.encodings, checks, attrgetter("node", "id"), _checks_json)
+
     variant = meta, near_variant(context, near)
     return rows_response(options, result, metered(predicate, rows), variant=variant)
+
+
+def _checks_json(checks: Sequence[Check]) -> object:
+    return [check_json(check) for check in checks]
 
 
 async def get_service(context: LookupContext, request: Request) -> Response:
