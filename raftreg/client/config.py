@@ -6,7 +6,6 @@ import operator
 from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 from typing import Any, Final, Generic, TypeVar
-from uuid import UUID
 
 from raftreg.client.blocking_queries import FollowedRows, Row, hidden_error, missing_permissions
 from raftreg.client.cached_watch import CachedWatch
@@ -59,10 +58,9 @@ class FollowedSettings(Generic[T]):
     def __init__(
         self, requests: Requests, kept: DiskCache, prefix: str, model: type[T], instance: str | None = None
     ) -> None:
-        given: object = instance
-        if not isinstance(given, str | int | UUID | None):  # A number or UUID works as its text.
+        if hasattr(instance, "id") or callable(instance):  # Its text would never match a rollout.
             raise TypeError(
-                f"`instance` must be an instance's ID, such as `me.id`, not {type(given).__name__}"
+                f"`instance` must be an instance's ID, such as `me.id`, not {type(instance).__name__}"
             )
         self._settings = ValidSettings(prefix, model)
         self._watches = requests.watches
