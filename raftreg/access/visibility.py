@@ -46,19 +46,35 @@ async def visible_part(rule: ResultFilter, authorizer: Authorizer, result: ReadR
     if not isinstance(parts, _VisibleParts):
         parts = _VisibleParts()
         result.encodings.keep(_CACHE_KEY, parts)
-    return await parts.find(rule, authorizer, result)
+    permissions = authorizer.rights, authorizer.strict
+    rows = parts.by_permissions.get(permissions)
+    if rows is None:
+        rows = parts.by_permissions[permissions] = await parts.find(rule, authorizer, result)
+        result.encodings.charge(_CACHE_KEY, _ROW_BYTES)
+    return VisiblePart(rows.value, rows.encodings or result.encodings, rows.is_filtered, rows.missing)
 
 
 class _FilteredRows(NamedTuple):
+    """A cached `VisiblePart`. `encodings` is None in place of those of the whole result, which would be a cycle."""
+
     value: Any
+    encodings: Encodings | None
     is_filtered: bool
     missing: tuple[str, ...]
 
 
 class _VisibleParts:
-    """The filtered copies of one result. It must not refer to the result's `encodings`, which would be a cycle."""
+    """The filtered copies of one result."""
 
-    __slots__ = ("_encodings", "_filtering", "_has_collected", "_names", "_rows", "_sorted_names")
+    __slots__ = (
+        "_encodings",
+        "_filtering",
+        "_has_collected",
+        "_names",
+        "_rows",
+        "_sorted_names",
+        "by_permissions",
+    )
 
     def __init__(self) -> None:
         self._filtering = asyncio.Lock()  # Watchers arrive together, and must not all begin the same work.
@@ -68,8 +84,11 @@ class _VisibleParts:
         # By what is hidden now, and what would be under default deny.
         self._rows: dict[tuple[Hashable, Hashable], _FilteredRows] = {}
         self._encodings: dict[Hashable, Encodings] = {}  # by what is hidden now
+        self.by_permissions: dict[Hashable, _FilteredRows] = {}  # saves computing the key for a repeated read
 
-    async def find(self, rule: ResultFilter, authorizer: Authorizer, result: ReadResult[Any]) -> VisiblePart:
+    async def find(
+        self, rule: ResultFilter, authorizer: Authorizer, result: ReadResult[Any]
+    ) -> _FilteredRows:
         if not self._has_collected:
             async with self._filtering:
                 await self._collect_names(rule, result)
@@ -77,16 +96,11 @@ class _VisibleParts:
             hidden = self._hidden_from(authorizer.rights)
             hidden_if_strict = hidden if authorizer.strict is None else self._hidden_from(authorizer.strict)
             if hidden == hidden_if_strict == _NOTHING_HIDDEN:
-                return VisiblePart(result.value, result.encodings, is_filtered=False)
+                return _FilteredRows(result.value, None, is_filtered=False, missing=())
             key = hidden, hidden_if_strict
             if key in self._rows:
-                break
+                return self._rows[key]
             await self._filter(rule, authorizer, result, key)
-        rows = self._rows[key]
-        if hidden != _NOTHING_HIDDEN and hidden not in self._encodings:
-            self._encodings[hidden] = result.encodings.within(hidden)
-        encodings = self._encodings.get(hidden, result.encodings)
-        return VisiblePart(rows.value, encodings, rows.is_filtered, rows.missing)
 
     async def _collect_names(self, rule: ResultFilter, result: ReadResult[Any]) -> None:
         if self._has_collected:
@@ -129,7 +143,11 @@ class _VisibleParts:
             except _NeedsRules:
                 self._names = None
                 return
-            self._rows[key] = _FilteredRows(value, is_filtered, tuple(map(str, own.lacks)))
+            hidden, _ = key
+            if hidden != _NOTHING_HIDDEN and hidden not in self._encodings:
+                self._encodings[hidden] = result.encodings.within(hidden)
+            missing = tuple(map(str, own.lacks))
+            self._rows[key] = _FilteredRows(value, self._encodings.get(hidden), is_filtered, missing)
         count = len(value) if isinstance(value, tuple | dict) else 1
         result.encodings.charge(key, count * _ROW_BYTES)
 
