@@ -104,6 +104,8 @@ async def _cpu_rounds(target: Target, fleet: Fleet, options: argparse.Namespace)
     woken_per_s = rates[REGISTRATIONS] * min(WATCHERS_PER_SERVICE, size.watchers)
     costs = defaultdict(list)
     async with aclosing(fleet):
+        # The nodes are still busy with their start.
+        await fleet.run(SETTLE_S, {})
         idle = await cpu_percents({}, 2 * options.seconds)
         await start_fleet(target, fleet, options.start_timeout)
         await fleet.run(3 * options.seconds, fleet.rates())
