@@ -1,10 +1,11 @@
 """A rolling upgrade from the previous release, with real processes of both releases."""
 
+import shutil
 import subprocess
 
 import pytest
 
-from bench.upgrade import follow_locks, unpack_release, use_checkout
+from bench.upgrade import ROOT, follow_locks, unpack_release, use_checkout
 from raftreg import __version__
 from raftreg.versions import LEVEL_MAX
 from tests.e2e.cluster import Cluster
@@ -14,11 +15,14 @@ PREVIOUS_VERSION = "0.3.0"
 DOWN_S = 1.5  # long enough for the leader to mark the node absent
 
 
+def has_previous_commit():
+    command = ["git", "-C", str(ROOT), "cat-file", "-e", PREVIOUS_COMMIT]
+    return bool(shutil.which("git")) and subprocess.run(command, capture_output=True).returncode == 0
+
+
+@pytest.mark.skipif(not has_previous_commit(), reason=f"needs git and a clone with commit {PREVIOUS_COMMIT}")
 def test_upgrade_from_the_previous_release_keeps_locks_and_fails_no_request(tmp_path):
-    try:
-        use_previous = unpack_release(PREVIOUS_COMMIT, tmp_path / "release")
-    except (FileNotFoundError, subprocess.CalledProcessError):
-        pytest.skip(f"needs git and a clone that has commit {PREVIOUS_COMMIT}")
+    use_previous = unpack_release(PREVIOUS_COMMIT, tmp_path / "release")
     versions_of_peers = {}
 
     def use_current(node):
