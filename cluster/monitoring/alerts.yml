@@ -116,11 +116,19 @@ groups:
           command: raftreg status
 
       - alert: RaftregKubernetesSyncFails
-        expr: max(raftreg_kubernetes_syncs{status!="passing"}) > 0
+        expr: max(raftreg_kubernetes_syncs{status="critical"}) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: A Kubernetes sync cannot reconcile, so callers may get outdated addresses.
+          command: raftreg explain raftreg-sync
+
+      - alert: RaftregKubernetesSyncWarns
+        expr: max(raftreg_kubernetes_syncs{status="warning"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A Kubernetes sync works, but a Service has a problem, such as an invalid annotation.
           command: raftreg explain raftreg-sync
 
       - alert: RaftregServiceCritical

@@ -121,7 +121,24 @@ tests:
             exp_annotations:
               summary: A Kubernetes sync cannot reconcile, so callers may get outdated addresses.
               command: raftreg explain raftreg-sync
+      - {eval_time: 3m, alertname: RaftregKubernetesSyncWarns}
       - {eval_time: 7m, alertname: RaftregKubernetesSyncFails}
+
+  - name: A Kubernetes sync warns about a Service for five minutes
+    interval: 10s
+    input_series:
+      - {series: 'raftreg_kubernetes_syncs{status="warning"}', values: 1x30 0x30}
+      - {series: 'raftreg_kubernetes_syncs{status="critical"}', values: 0x60}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: RaftregKubernetesSyncFails}
+      - eval_time: 3m
+        alertname: RaftregKubernetesSyncWarns
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: A Kubernetes sync works, but a Service has a problem, such as an invalid annotation.
+              command: raftreg explain raftreg-sync
+      - {eval_time: 7m, alertname: RaftregKubernetesSyncWarns}
 
   - name: Nodes work, but badly
     interval: 10s
