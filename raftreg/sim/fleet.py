@@ -86,7 +86,6 @@ class Fleet:
         self.probed_at: dict[str, float] = {}  # by target
         self.applications = Applications(cluster)
         self.without_route: str | None = None  # the host that reaches its peers, but no instance
-        self._registries: dict[str, Registry] = {}  # by host, for its current process
         self._ready: dict[str, float] = {}  # when each member had all its records
         # The processes on which a holder believes that it has its lock.
         self._lock_holders: dict[str, Registry] = {}
@@ -97,6 +96,8 @@ class Fleet:
         self._index = 0  # of the newest state that was checked
         self._registered_index = 0  # of the last registration
         self._ticks = 0
+        for host in cluster.hosts.values():
+            host.after_start = self._join
         self._tick()
 
     def _tick(self) -> None:
@@ -120,9 +121,6 @@ class Fleet:
         self._check_reaction()
 
     def _tick_host(self, host: SimulatedHost, registry: Registry) -> None:
-        if self._registries.get(host.name) is not registry:
-            self._registries[host.name] = registry
-            self.loop.spawn(self._join(host, registry))
         if self._ticks % round(HEARTBEAT_S / _TICK_S) == 0:
             self.loop.spawn(send_heartbeat(registry))
         if self._ticks % _RENEW_TICKS == 0:
@@ -130,7 +128,10 @@ class Fleet:
                 self.loop.spawn(_renew(registry, session))
 
     async def _join(self, host: SimulatedHost, registry: Registry) -> None:
-        """Start what a real node runs, and then the clients of this host."""
+        """Start what a real node runs, and then the clients of this host.
+
+        As in a real node, the duties exist before the node can win an election and get calls for them.
+        """
         name = host.name
         duties = Duties(
             registry, node_id="", address=name, raft_port=1, http_address=f"{name}:2", member_grace_s=_GRACE_S
@@ -234,8 +235,10 @@ class Fleet:
             self.applications.check_bounds(registry, stable_s=now - max(since, *self._ready.values()))
         for name in cluster.names:
             for target in _targets_of(name):
-                if now - self.probed_at.get(target, 0.0) > _REACTION_S:
-                    cluster.checks.violated("probes", f"no node has probed {target} for {_REACTION_S:g} s")
+                probed_at = self.probed_at.get(target, 0.0)
+                bound_s = self._probe_gap_bound_s(name, probed_at)
+                if now - probed_at > bound_s:
+                    cluster.checks.violated("probes", f"no node has probed {target} for {bound_s:g} s")
             host = None if registry is None else registry.state.catalog.host(name)
             if (
                 host
@@ -245,6 +248,16 @@ class Fleet:
                 cluster.checks.violated(
                     "own machine", f"{name} is away, but the instance on its machine passes"
                 )
+
+    def _probe_gap_bound_s(self, member: str, probed_at: float) -> float:
+        """Return how long the instances of a member may go without a probe.
+
+        A member that can send but not receive seems present until it closes its silent connections.
+        """
+        network = self.cluster.network
+        peers = (other for other in self.cluster.names if other != member)
+        had_network_fault = any(network.calm_since(member, peer) > probed_at for peer in peers)
+        return _REACTION_S + (network.silence_s if had_network_fault else 0.0)
 
     def check_end(self, state: State) -> None:
         """Check that all members are back, with their own instances."""

@@ -1,6 +1,7 @@
 """A simulated machine. Its disk and clock persist across restarts of the raftreg process."""
 
 from abc import abstractmethod
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Protocol
 
@@ -51,6 +52,8 @@ class SimulatedHost:
         self.wires: SimTransport | None = None
         self.stopping = False
         self.troubled_at = 0.0  # when its process last started or exited
+        # Runs in each process of this host, once its node has started.
+        self.after_start: Callable[[SimulatedHost, Registry], Awaitable[None]] | None = None
 
     def _new_media(self) -> Media:
         rng = self.cluster.chance.stream("disk", self.name, self._disks)
@@ -176,6 +179,9 @@ class SimulatedHost:
             self._check_durability()
         except (StartRefused, SyncFailed) as error:
             self._on_fatal_error(self.life, error)
+            return
+        if self.after_start is not None and self.registry is not None:
+            await self.after_start(self, self.registry)
 
     def _check_durability(self) -> None:
         """Check that the entries, term and vote that were durable before the restart are still there."""
