@@ -117,6 +117,7 @@ class GuardedRegistry(ConditionalRegistry):
                 del vars(self)[name]
         self.caller = caller
         self._generation = access.generation
+        self._rights_changes = 0
 
     @property
     def whole(self) -> Registry:
@@ -142,6 +143,8 @@ class GuardedRegistry(ConditionalRegistry):
         if self._generation != access.generation or (caller.expires_ns and access.is_over(caller.expires_ns)):
             self.caller = access.caller(caller.secret, caller.client, caller.kind)
             self._generation = access.generation
+            if _rights_of(self.caller) != _rights_of(caller):
+                self._rights_changes += 1
 
     def permitted(self, options: ReadOptions) -> ReadOptions:
         """Adjust the options so that a blocking query ends when the token expires or loses a permission."""
@@ -211,7 +214,12 @@ class GuardedRegistry(ConditionalRegistry):
     def rights(self) -> Hashable:
         """The token's current permissions. Raises Refused (403) if the token is gone."""
         self.refresh()
-        return self.caller.rights, self.caller.strict, self.caller.scoped
+        return _rights_of(self.caller)
+
+    @property
+    def rights_changes(self) -> int:
+        self.refresh()
+        return self._rights_changes
 
     def visible(self, changes: Sequence[Change]) -> tuple[Sequence[Change], Collection[object]]:
         authorizer = self._authorizer()
@@ -456,6 +464,10 @@ class _RemoteGuard(GuardedRegistry):
 
     def _note(self, missing: Collection[object]) -> None:
         self._local._note(missing)
+
+
+def _rights_of(caller: AclCaller) -> Hashable:
+    return caller.rights, caller.strict, caller.scoped
 
 
 def _subject(query: "StateQuery[Any]") -> Any:

@@ -367,6 +367,11 @@ class Registry:
         """A cache key that is equal for tokens with the same permissions."""
         return None
 
+    @property
+    def rights_changes(self) -> int:
+        """How often `rights` have changed. Work during which this stays the same has used only one set of rights."""
+        return 0
+
     def visible(self, changes: Sequence[Change]) -> tuple[Sequence[Change], Collection[object]]:
         """Return the changes that the token may see, and the permissions that it lacks for the rest."""
         return changes, ()

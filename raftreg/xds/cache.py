@@ -55,6 +55,7 @@ class _View(MutableStruct):
     form: ResourceEncoding
     trust_domain: str  # "" for clients without an identity
     build: Build | None = None
+    rebuilds: int = 0  # that are running or waiting for their turn
     is_outdated: bool = False  # whether a rebuild has begun and not finished
     round_number: int = 0  # of `build`
     rebuild_s: float = 0.0  # how long it took, without waiting for other views
@@ -73,6 +74,11 @@ class _View(MutableStruct):
     @property
     def is_followed(self) -> bool:
         return self.following is not None and not self.following.done()
+
+    @property
+    def is_in_use(self) -> bool:
+        """Also true without clients: before their first response, and between two of their requests."""
+        return not self.is_idle or self.is_followed or self.rebuilds > 0
 
     @property
     def resources(self) -> Resources | None:
@@ -200,8 +206,8 @@ class Discovery:
         return view
 
     def _evict_unused(self) -> None:
-        """Make room for a view. A followed one stays, although it has no clients between two of their requests."""
-        unused = [key for key, view in self._views.items() if view.is_idle and not view.is_followed]
+        """Make room for a view."""
+        unused = [key for key, view in self._views.items() if not view.is_in_use]
         for key in unused[: max(0, len(unused) + 1 - _UNUSED_VIEWS_MAX)]:
             del self._views[key]
 
@@ -250,37 +256,45 @@ class Discovery:
     async def _rebuild(self, view: _View, registry: Registry, *, may_lag: bool = False) -> Resources | None:
         """Return resources that are at least as new as the state is now. With `may_lag`, any newer ones are enough.
 
-        Returns None if the token no longer has the permissions of the view, whose other tokens must not get the result.
+        Returns None if the token's permissions have changed, since the view's other tokens must not get the result.
         """
         if resources := view.current_resources(registry):
             return resources
         too_old = view.round_number if may_lag and view.build is not None else self._builder.rounds_begun
+        view.rebuilds += 1
+        try:
+            async with self._building:
+                if registry.rights != view.permissions:
+                    return None
+                return view.current_resources(registry) or await self._build(view, registry, too_old)
+        finally:
+            view.rebuilds -= 1
+
+    async def _build(self, view: _View, registry: Registry, too_old: int) -> Resources | None:
+        """Build a view from a round after `too_old`. Returns None if the token's permissions change meanwhile."""
         loop = asyncio.get_running_loop()
-        async with self._building:
-            if registry.rights != view.permissions:
-                return None
-            if resources := view.current_resources(registry):
-                return resources
-            began = loop.time()
-            inputs = await self._builder.round_after(too_old, registry)
-            view.is_outdated = True  # in case the build is cancelled or discarded
-            view.remote_changed.clear()
-            view.remote_topics = {}
-            build = await self._builder.build(
-                inputs,
-                registry,
-                form=view.form,
-                trust_domain=view.trust_domain,
-                previous=view.resources,
-                on_remote_read=view.note_remote_read,
-            )
-            view.rebuild_s = loop.time() - began
-            if registry.rights != view.permissions:
-                return None
-            view.build = build
-            view.is_outdated = False
-            view.round_number = inputs.number
-            return build.resources
+        began = loop.time()
+        # Comparing the permissions afterwards would miss a change that was reverted.
+        rights_changes = registry.rights_changes
+        inputs = await self._builder.round_after(too_old, registry)
+        view.is_outdated = True  # in case the build is cancelled or discarded
+        view.remote_changed.clear()
+        view.remote_topics = {}
+        build = await self._builder.build(
+            inputs,
+            registry,
+            form=view.form,
+            trust_domain=view.trust_domain,
+            previous=view.resources,
+            on_remote_read=view.note_remote_read,
+        )
+        view.rebuild_s = loop.time() - began
+        if registry.rights_changes != rights_changes:
+            return None
+        view.build = build
+        view.is_outdated = False
+        view.round_number = inputs.number
+        return build.resources
 
     async def wait(
         self, registry: Registry, wanted: ResourceRequest, version: str, wait_s: float, trust_domain: str = ""

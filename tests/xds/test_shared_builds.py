@@ -154,3 +154,36 @@ async def test_token_that_gains_a_permission_during_a_build_does_not_pass_it_on(
     discovery._builder.round_after = grant_meanwhile
     assert "db" in (await discovery.current(first)).encoded["clusters"]
     assert {"web"} == set((await discovery.current(second)).encoded["clusters"])
+
+
+@async_test(run)
+async def test_permission_that_is_granted_and_revoked_during_a_build_is_not_passed_on(node):
+    await sidecars(node, 0)
+    first, second = [node.context.access.enter(await token_with(node, name, READS_WEB), "") for name in "xy"]
+    discovery = node.context.discovery
+    build = discovery._builder.build
+
+    async def build_with_wider_policy(*args, **named):
+        discovery._builder.build = build
+        wider = rule("service_prefix", "") + rule("node_prefix", "")
+        await node.registry.write(PolicyPut(AclPolicy("x", "x", rules=wider), is_new=False))
+        built = await build(*args, **named)
+        await node.registry.write(PolicyPut(AclPolicy("x", "x", rules=READS_WEB), is_new=False))
+        return built
+
+    discovery._builder.build = build_with_wider_policy
+    assert {"web"} == set((await discovery.current(first)).encoded["clusters"])
+    assert {"web"} == set((await discovery.current(second)).encoded["clusters"])
+
+
+@async_test(run)
+async def test_views_are_not_evicted_while_they_wait_for_their_first_build(node, *, monkeypatch):
+    """An evicted view would miss the changes in other datacenters, and forget which subsets drain."""
+    monkeypatch.setattr(cache, "_UNUSED_VIEWS_MAX", 2)
+    discovery = node.context.discovery
+    registries = await sidecars(node, 5)
+    async with discovery._building:  # as when all sidecars reconnect to a restarted node
+        streams = [asyncio.create_task(discovery.follow(one, JSON, asyncio.Event())) for one in registries]
+        await asyncio.sleep(0.01)
+    await asyncio.gather(*streams)
+    assert 5 == sum(view.is_followed for view in discovery._views.values())
