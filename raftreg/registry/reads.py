@@ -15,7 +15,7 @@ has had no leader for the read timeout, which is how a lock holder learns that i
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from msgspec import field
 
@@ -30,7 +30,7 @@ from raftreg.registry.replica import EVERY_COMMAND, Replica
 from raftreg.registry.watch import BESIDE, Waiter
 from raftreg.runtime.event_loop import Wake, spread
 from raftreg.state import EVERYTHING, QueryResult, StateQuery, Topic
-from raftreg.state.queries import KVKeys, KVList
+from raftreg.state.queries import KVKeys, KVList, Nothing
 from raftreg.structs import MutableStruct
 
 T = TypeVar("T")
@@ -259,15 +259,20 @@ class Reader:
             await self._wait_for_index(options.min_index)
         stale = options.mode == "stale" and self._fresh_enough(options.max_stale_s)
         confirm = options.mode == "consistent"
+        # A paused watcher gets a later result, so until then it only needs the state to be fresh.
+        is_paused = options.index > 0 and self._pause_for(query, options) is not None
+        first_query: StateQuery[Any] = Nothing() if is_paused else query
         if stale:
             if not self.standing.has_caught_up and not await self.try_catch_up():
                 check_not_removed(self._consensus)
                 raise NoLeader(NOT_CAUGHT_UP)
-            found, encodings = self._results.find(query)
+            found, encodings = self._results.find(first_query)
         else:
-            leased = None if confirm else self._find_leased(query)
-            found, encodings = leased if leased is not None else await self._find_fresh(query, confirm)
-        if options.index > 0 and (found.index <= options.index or self._pause_for(query, options)):
+            leased = None if confirm else self._find_leased(first_query)
+            found, encodings = leased if leased is not None else await self._find_fresh(first_query, confirm)
+        if options.index > 0 and (
+            is_paused or found.index <= options.index or self._pause_for(query, options)
+        ):
             del found, encodings  # do not pin a result in memory while blocking
             found, encodings = await self._block(query, options)
             if found.index <= options.index and not stale and not self.stopping:

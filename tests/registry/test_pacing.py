@@ -131,3 +131,17 @@ async def test_keys_are_never_paced_because_semaphores_watch_them(node, *, long_
         index = (await node.registry.write(KVSet("a/.lock", value))).index
         await turns(20)
         assert index == watcher.result().index
+
+
+@async_test(run)
+async def test_watcher_that_arrives_during_a_pause_does_not_run_the_query(node, *, long_pause, monkeypatch):
+    await first_change(node)
+    index = await add_instances(node)
+    runs = []
+    run_query = ServiceHealth.run
+    monkeypatch.setattr(ServiceHealth, "run", lambda *args: runs.append(args) or run_query(*args))
+    watcher = await watch(node, index - 1)
+    assert [] == runs
+    node.registry._reader._pacer._end(WEB)
+    assert index == (await watcher).index
+    assert 1 == len(runs)
