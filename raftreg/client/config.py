@@ -58,7 +58,8 @@ class FollowedSettings(Generic[T]):
     def __init__(
         self, requests: Requests, kept: DiskCache, prefix: str, model: type[T], instance: str | None = None
     ) -> None:
-        if hasattr(instance, "id") or callable(instance):  # Its text would never match a rollout.
+        # The text of a registration or a function would never match a rollout. That of a UUID may.
+        if (hasattr(instance, "id") or callable(instance)) and not isinstance(instance, str):
             raise TypeError(
                 f"`instance` must be an instance's ID, such as `me.id`, not {type(instance).__name__}"
             )

@@ -6,6 +6,7 @@ import logging
 import os
 from collections.abc import Coroutine
 from contextlib import ExitStack, aclosing, suppress
+from numbers import Real
 from types import TracebackType
 from typing import Any, Final, Self
 
@@ -46,7 +47,7 @@ def check_lock_arguments(key: object, ttl: object, wait: object = None) -> None:
         raise ValueError(f"`key` must be a string that is not empty, not {key!r}")
     if not isinstance(ttl, int | float) or not _TTL_S_MIN <= ttl <= _TTL_S_MAX:
         raise ValueError(f"`ttl` must be between {_TTL_S_MIN} and {_TTL_S_MAX} seconds, not {ttl!r}")
-    if not isinstance(wait, int | float | None):
+    if not isinstance(wait, Real | None):
         raise ValueError(f"`wait` must be a number of seconds, or None for no limit, not {wait!r}")
 
 

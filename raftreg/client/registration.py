@@ -9,6 +9,7 @@ import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
+from numbers import Real
 from types import TracebackType
 from typing import Any, Final, Protocol, Self
 
@@ -66,9 +67,8 @@ class InstanceSpec:
         if self.ready is not None and not callable(self.ready):
             raise TypeError(f"`ready` must be a function, not {type(self.ready).__name__}")
         # A string is a sequence too, but its letters are not what the caller means.
-        object.__setattr__(self, "tags", (self.tags,) if isinstance(self.tags, str) else tuple(self.tags))
-        # With an empty address, the instances on all hosts would have the same ID.
-        object.__setattr__(self, "address", self.address or None)
+        is_one_tag = isinstance(self.tags, str) and self.tags != ""
+        object.__setattr__(self, "tags", (self.tags,) if is_one_tag else tuple(self.tags))
         self._check_options()
 
     def _check_options(self) -> None:
@@ -85,7 +85,7 @@ class InstanceSpec:
                 raise TypeError(f"`meta` must have strings as values, but {key!r} is {type(value).__name__}")
         if self.weight not in range(1, _WEIGHT_MAX + 1):
             raise ValueError(f"`weight` must be an integer from 1 to {_WEIGHT_MAX}, not {self.weight!r}")
-        if not isinstance(self.drain, int | float):
+        if not isinstance(self.drain, Real):
             raise TypeError(f"`drain` must be a number of seconds, not {self.drain!r}")
 
     def id_at(self, address: str) -> str:
@@ -301,7 +301,7 @@ class RegisteredProgram:
 
     async def _is_listening(self) -> bool:
         # Loopback comes first, because an address behind NAT may not respond to its own host.
-        for host in dict.fromkeys((_LOOPBACK, self._address)):
+        for host in dict.fromkeys((_LOOPBACK, self._address or _LOOPBACK)):
             with contextlib.suppress(OSError, TimeoutError):
                 async with asyncio.timeout(1.0):
                     _, writer = await asyncio.open_connection(host, self._spec.port)

@@ -1,10 +1,15 @@
 """Bad input gets one clear line, before anything is sent."""
 
+import json
+import socket
+from fractions import Fraction
+
 import pytest
 
 from raftreg.client import AsyncClient, Client
 from raftreg.client.environment import node_urls, token_source
 from raftreg.errors import ConfigError
+from tests.client.following import Pool
 
 
 @pytest.mark.parametrize(
@@ -67,10 +72,43 @@ def test_a_registration_that_can_never_work_is_rejected_at_the_call(name, value)
         AsyncClient("127.0.0.1:1").registered("web", port=1, **{name: value})
 
 
-def test_an_empty_address_means_the_default(node):
-    """It may come from an unset variable. Otherwise the instances on all hosts would share one ID."""
-    with Client(node.address) as registry, registry.registered("unset", port=1, address="") as me:
-        assert "unset-127.0.0.1-1" == me.id
+def test_an_empty_address_is_left_to_the_node(node):
+    """On the node's own host, that gives the advertised address, whereas the client would register loopback."""
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        Client(node.address) as registry,
+        registry.registered("unset", port=server.getsockname()[1], address="", drain=0),
+    ):
+        (row,) = json.loads(node.get("/v1/catalog/service/unset"))
+    assert "" == row["ServiceAddress"]
+
+
+def test_an_empty_string_is_no_tag(node):
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        Client(node.address) as registry,
+        registry.registered("untagged", port=server.getsockname()[1], tags="", drain=0),
+    ):
+        assert () == registry.pick("untagged").tags
+
+
+def test_a_time_may_be_any_real_number(node):
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        Client(node.address) as registry,
+        registry.registered("fraction", port=server.getsockname()[1], drain=Fraction(1, 100)) as me,
+        registry.lock("fraction", wait=Fraction(1, 2)) as lock,
+    ):
+        assert me.registered
+        assert lock.held
+
+
+def test_an_instance_id_may_be_any_string(node):
+    class InstanceId(str):
+        id = "web-1"
+
+    with Client(node.address) as registry:
+        assert Pool() == registry.config("any-string/", Pool, instance=InstanceId("web-1")).value
 
 
 @pytest.mark.parametrize("key", [None, b"limit"])

@@ -86,6 +86,13 @@ def test_starlette_lifespan_wraps_the_applications_own(registry, port):
     wait_until("the deregistration", lambda: not registry.lookup("starlette").all, 10)
 
 
+async def test_a_plugin_keeps_tags_that_can_be_read_only_once(registry):
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        tags = map(str.strip, ["v2 ", " blue"])
+        async with plugins.starlette.registered("mapped", port=listener.getsockname()[1], tags=tags)(None):
+            assert ("v2", "blue") == registry.pick("mapped").tags
+
+
 async def test_uvicorn_worker_that_was_signalled_while_loading_does_not_register(registry):
     server = uvicorn.Server(uvicorn.Config(None, log_config=None))
     previous_handler = signal.signal(signal.SIGTERM, server.handle_exit)

@@ -8,7 +8,6 @@ from aiohttp import web
 from raftreg.client.client import AsyncClient
 from raftreg.client.plugins.instance_ids import declare
 from raftreg.client.plugins.workers import Options, registered_worker
-from raftreg.client.registration import InstanceSpec
 
 __all__ = ["registered"]
 
@@ -17,7 +16,7 @@ def registered(
     service: str, *, port: int, registry: AsyncClient | None = None, **options: Unpack[Options]
 ) -> Callable[[web.Application], AsyncIterator[None]]:
     """Return a cleanup context that keeps the application registered while it runs."""
-    declare(InstanceSpec(service, port, **options), registry)
+    options = declare(service, port, options, registry)
 
     async def keep(app: web.Application) -> AsyncIterator[None]:
         async with registered_worker(registry, service, port, options):

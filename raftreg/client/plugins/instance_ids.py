@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from raftreg.client.client import AsyncClient
+from raftreg.client.plugins.workers import Options
 from raftreg.client.registration import InstanceSpec
 from raftreg.errors import RaftregError
 from raftreg.formats.addresses import address_towards
@@ -17,11 +18,13 @@ class _Declared:
 _declared: dict[str, dict[int, _Declared]] = {}  # by service and port
 
 
-def declare(spec: InstanceSpec, registry: AsyncClient | None) -> None:
-    """Record that a plugin is going to register this instance."""
+def declare(service: str, port: int, options: Options, registry: AsyncClient | None) -> Options:
+    """Check and record the instance that a plugin is going to register, and return the options to use for that."""
+    spec = InstanceSpec(service, port, **options)
     if not isinstance(registry, AsyncClient | None):
         raise TypeError(f"`registry` must be an AsyncClient, not {type(registry).__name__}")
     _declared.setdefault(spec.service, {})[spec.port] = _Declared(spec, registry)
+    return options | {"tags": spec.tags}  # The check has used up tags that were given as an iterator.
 
 
 def instance_id(service: str, *, port: int | None = None) -> str:

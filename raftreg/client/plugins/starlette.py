@@ -7,7 +7,6 @@ from typing import Any, Unpack
 from raftreg.client.client import AsyncClient
 from raftreg.client.plugins.instance_ids import declare
 from raftreg.client.plugins.workers import Options, registered_worker
-from raftreg.client.registration import InstanceSpec
 
 __all__ = ["registered"]
 
@@ -23,7 +22,7 @@ def registered(
     **options: Unpack[Options],
 ) -> Lifespan:
     """Return a lifespan that keeps the application registered. `inner` is the application's own lifespan."""
-    declare(InstanceSpec(service, port, **options), registry)
+    options = declare(service, port, options, registry)
 
     @asynccontextmanager
     async def lifespan(app: Any) -> AsyncIterator[Any]:

@@ -31,7 +31,7 @@ def registered(
         raise TypeError(f"`registry` must be a Client, not {type(registry).__name__}")
     check_synchronous(options.get("ready"))
     client = registry or Client()
-    declare(InstanceSpec(service, port, **options), client._client)
+    options = declare(service, port, options, client._client)
     registration = _Registration(client, service, port, options)
     if uwsgi_hooks.is_worker():
         registration.start()
