@@ -201,8 +201,12 @@ class GuardedRegistry(ConditionalRegistry):
         self._note(authorizer.lacks)
         return is_allowed
 
-    def has_permission(self, resource: str, access: str, name: str = "") -> bool:
-        return self._authorizer().may(resource, access, name)
+    def has_permission(self, resource: str, access: str, name: str = "", datacenter: str = "") -> bool:
+        authorizer = self._authorizer()  # rejects an unknown token
+        if datacenter:
+            caller = self._access.remote_caller(self.caller, datacenter)
+            authorizer = Authorizer(caller.rights, caller.strict)
+        return authorizer.may(resource, access, name)
 
     def on_behalf(self, secret: str) -> Registry:
         return self._access.enter(secret, self.caller.client)

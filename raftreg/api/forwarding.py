@@ -129,6 +129,9 @@ async def forward(context: ApiContext, request: Request, route: Route, name: str
         }
     remote = await context.forwarder.send(link, outgoing)
     headers = {str(key): value for key, value in remote.headers.items() if key.lower() not in _OWN_HEADERS}
+    if remote.headers.get("X-Consul-Default-ACL-Policy") == "deny":
+        # The client gets this node's default policy, but must know that the other cluster may hide data.
+        headers["X-Raftreg-ACLs"] = "enabled"
     if remote.stream is not None:
         return Response(remote.status, headers, stream=_relay(request, remote.stream))
     if translates and remote.status == 200:

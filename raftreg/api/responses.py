@@ -60,6 +60,8 @@ def index_headers(
         headers[FILTERED] = "true"
     if answer.copy_id:
         headers["X-Raftreg-Copy-ID"] = answer.copy_id
+    if answer.left_out:
+        headers["X-Raftreg-Left-Out"] = ", ".join(answer.left_out)
     return headers
 
 

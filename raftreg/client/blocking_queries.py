@@ -15,6 +15,7 @@ from raftreg.errors import Denied, RaftregError, Refused
 OUTAGE_S: Final = 8.0  # without a response for this long, it is an outage and not a failover
 REJECTION_GRACE_S: Final = 0.5  # allows one retry, which succeeds if the token was only rotated
 _COPY_AGE_MAX_S: Final = 15.0
+_LEFT_OUT_GRACE_S: Final = 8.0  # a node that has just started needs a moment to bring up its links
 _POLL_MIN_S: Final = 1.0
 _PERMISSIONS_LENGTH_MAX: Final = 2000  # bytes in one URL, before escaping
 _LISTED_MAX: Final = 5
@@ -76,20 +77,32 @@ def may_be_filtered(requests: Requests, reply: Reply) -> bool:
     return reply.is_filtered or (reply.has_acls and not requests.has_token)
 
 
-async def missing_permissions(requests: Requests, permissions: Iterable[str]) -> set[str]:
-    """Return the permissions, such as `key:read:app/limit`, that the token lacks."""
+async def missing_permissions(
+    requests: Requests, permissions: Iterable[str], query: RegistryRequest | None = None
+) -> set[str]:
+    """Return the permissions, such as `key:read:app/limit`, that the token lacks in the datacenter of `query`."""
+    scope = {} if query is None else _permission_scope(query)
     missing: set[str] = set()
     remaining = list(set(permissions))
     while remaining:
         batch: list[str] = []
         while remaining and len("&permission=".join(batch).encode()) < _PERMISSIONS_LENGTH_MAX:
             batch.append(remaining.pop())
-        request = RegistryRequest("GET", "/v1/raftreg/acl/allowed", {"permission": batch}, accept=(200, 404))
+        parameters = {"permission": batch, **scope}
+        request = RegistryRequest("GET", "/v1/raftreg/acl/allowed", parameters, accept=(200, 404))
         reply = await requests.send(request, OUTAGE_S)
         # Older nodes lack the route, so their responses are taken as they are.
         if reply.status == 200:
             missing |= {permission for permission, is_allowed in reply.json().items() if not is_allowed}
     return missing
+
+
+def _permission_scope(query: RegistryRequest) -> dict[str, object]:
+    """Return the parameters that have permissions checked where the query is authorized."""
+    datacenter = query.parameters.get("dc")
+    # The local cluster authorizes lookups in its copies. Other queries are forwarded, and authorized there.
+    is_lookup = query.path.startswith(("/v1/health/", "/v1/catalog/"))
+    return {"lookup-dc": datacenter} if is_lookup else {"dc": datacenter}
 
 
 def hidden_error(permissions: Iterable[str]) -> Denied:
@@ -101,9 +114,11 @@ def hidden_error(permissions: Iterable[str]) -> Denied:
     return Denied(names[0], text=f"ACLs hide the data, because the token lacks {_listed(names)}")
 
 
-async def why_empty(requests: Requests, reply: Reply, permission: str) -> Denied | None:
+async def why_empty(
+    requests: Requests, reply: Reply, permission: str, query: RegistryRequest | None = None
+) -> Denied | None:
     """Return an error if a response without rows is empty because of ACLs. `permission` is that for the query."""
-    if may_be_filtered(requests, reply) and await missing_permissions(requests, [permission]):
+    if may_be_filtered(requests, reply) and await missing_permissions(requests, [permission], query):
         return hidden_error([permission])
     if reply.is_filtered and permission.startswith("service:"):
         return Denied(
@@ -131,6 +146,7 @@ class FollowedRows:
         self.rows: list[Row] = []  # the same object until the rows change
         self.problem: RaftregError | None = None  # why the rows are not known to be current
         self._copy_age_s = 0.0  # of a node's copy of another datacenter
+        self._left_out = ""  # the datacenters that a query of all of them lacks
         self._requests = requests
         self._kind = kind
         self._permission = permission
@@ -158,6 +174,7 @@ class FollowedRows:
         """Set `rows` and `problem` from a response. Returns it, or a later one if that was needed."""
         age_ms = reply.headers.get("X-Consul-LastContact", "") if self.request.parameters.get("dc") else ""
         self._copy_age_s = int(age_ms) / 1000 if age_ms.isdigit() else 0.0
+        self._left_out = reply.headers.get("X-Raftreg-Left-Out", "")
         if reply.body == self._body and self.rows and self.problem is None and not reply.is_filtered:
             # Even another cluster has lost nothing, so just record its ID and index.
             self._cluster.is_replaced(reply)
@@ -180,7 +197,7 @@ class FollowedRows:
         if rows != self.rows:
             self.rows = rows
         self._body = reply.body
-        self.problem = denied or self._lost_error(retained)
+        self.problem = denied or self._lost_error(retained, reply)
         if self._lost and not current:
             # Perhaps only this address leads to another cluster.
             self._requests.nodes.avoid(reply.node)
@@ -195,6 +212,13 @@ class FollowedRows:
             state.fail(
                 "The node gets no updates from the other datacenter. To check the link, run `raftreg doctor`."
             )
+        elif self._left_out:
+            state.confirmed_at = self._requests.clock.now() - self._copy_age_s  # The other parts are current.
+            state.fail(
+                f"It leaves out {self._left_out}, from which the node gets no updates. "
+                "To check the links, run `raftreg doctor`.",
+                grace_s=_LEFT_OUT_GRACE_S,
+            )
         else:
             state.confirm(self._copy_age_s)
 
@@ -203,9 +227,10 @@ class FollowedRows:
         if current:
             return None
         if self._last_visible is None:
-            return await why_empty(self._requests, reply, self._permission)
+            return await why_empty(self._requests, reply, self._permission, self.request)
         # The token may read only a part of the result. While it still may, that part is really empty.
-        missing = await missing_permissions(self._requests, self._kind.permissions(self._last_visible))
+        needed = self._kind.permissions(self._last_visible)
+        missing = await missing_permissions(self._requests, needed, self.request)
         return hidden_error(missing) if missing else None
 
     async def _find_hidden(
@@ -220,7 +245,7 @@ class FollowedRows:
                 return reply, current, {}
             vanished = previous.keys() - self._identities(current) - readable
             needed = {key: self._kind.permissions(previous[key]) for key in vanished}
-            missing = await missing_permissions(self._requests, set().union(*needed.values()))
+            missing = await missing_permissions(self._requests, set().union(*needed.values()), self.request)
             hidden = {key: needed[key] & missing for key in vanished if needed[key] & missing}
             if hidden.keys() == vanished:
                 return reply, current, hidden
@@ -252,10 +277,17 @@ class FollowedRows:
         if self._refilling_since is not None and now - self._refilling_since >= self._kind.refill_s:
             self._lost = set()
 
-    def _lost_error(self, lost: list[Row]) -> ClusterReplaced | None:
+    def _lost_error(self, lost: list[Row], reply: Reply) -> ClusterReplaced | None:
         if not lost:
             return None
         names = _listed([self._kind.name(row) for row in lost])
+        if reply.is_from_copy:
+            # The copy's ID changes in both cases.
+            return ClusterReplaced(
+                f"The copy of the other datacenter now lacks {names}, so the last data stays in use. "
+                "Either the link's token lost a permission, or that cluster was replaced. "
+                "Check that token, and that the service is registered there."
+            )
         return ClusterReplaced(
             f"The cluster was replaced by one that lacks {names}, so the last data stays in use. {self._kind.remedy}"
         )

@@ -140,6 +140,11 @@ class Reply:
         return self.headers.get("X-Raftreg-Copy-ID") or self.headers.get("X-Raftreg-Cluster-ID", "")
 
     @property
+    def is_from_copy(self) -> bool:
+        """Whether the data comes from the node's copy of another datacenter."""
+        return "X-Raftreg-Copy-ID" in self.headers
+
+    @property
     def is_filtered(self) -> bool:
         """Whether the node says that ACLs removed results."""
         return "X-Consul-Results-Filtered-By-ACLs" in self.headers

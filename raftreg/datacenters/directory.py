@@ -95,13 +95,13 @@ class Datacenters:
         if name in ("", self._local.datacenter):
             return local
         if name == ALL:
-            return MergedRegistry(local, self._links_up, self._watch)
+            return MergedRegistry(local, self._sorted_links, self._watch)
         link = self.links.get(name)
         return local.over(link.registry) if link is not None and link.has_copy else None
 
-    def _links_up(self) -> list[Link]:
-        """Return the links that are up, in an order that is the same on all nodes."""
-        return [link for _, link in sorted(self.links.items()) if link.is_up]
+    def _sorted_links(self) -> list[Link]:
+        """Return the links in an order that is the same on all nodes."""
+        return [link for _, link in sorted(self.links.items())]
 
     def on_topics(self, callback: Callable[[str, Sequence[Topic]], None]) -> None:
         """Call back with a datacenter and the topics that changed in its copy. The callback must not raise.

@@ -182,7 +182,7 @@ class MergedRegistry:
     """
 
     def __init__(self, local: Registry, links: Callable[[], Sequence[CopySource]], watch: Watches) -> None:
-        """`links` returns those that are up. `watch` is notified of changes in all parts."""
+        """`links` returns all links, also those that are down. `watch` is notified of changes in all parts."""
         self._local = local
         self._links = links
         self._watch = watch
@@ -199,7 +199,8 @@ class MergedRegistry:
 
     def local(self, query: "StateQuery[T]") -> QueryResult[T]:
         own = self._local.local(query)
-        others = {link.name: self._local.over(link.registry).local(query) for link in self._parts(query)}
+        links_up = [link for link in self._parts(query) if link.is_up]
+        others = {link.name: self._local.over(link.registry).local(query) for link in links_up}
         index = own.index + sum(found.index for found in others.values())
         return QueryResult(index, _merge(own.value, {name: found.value for name, found in others.items()}))
 
@@ -226,11 +227,13 @@ class MergedRegistry:
     async def _read(self, query: "StateQuery[T]", options: ReadOptions) -> ReadResult[T]:
         own = await self._local.read(query, options)
         others: dict[str, ReadResult[T]] = {}
+        left_out: list[str] = []
         for link in self._parts(query):
-            # It may have gone down while another part was filtered.
             if link.is_up and is_recent(link, options.max_stale_s):
                 view = self._local.over(link.registry)
                 others[link.name] = await view.read(query, ReadOptions("stale"))
+            else:
+                left_out.append(link.name)
         parts = [own, *others.values()]
         if own.repeat is not None:
             own.repeat.lasts = False
@@ -253,6 +256,7 @@ class MergedRegistry:
             cached[1],
             any(part.filtered for part in parts),
             own.repeat,
+            left_out=tuple(left_out),
         )
 
 

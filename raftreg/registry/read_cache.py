@@ -242,6 +242,7 @@ class ReadResult(Generic[T]):
 
     `filtered` means that ACLs hid part of it. `repeat` is set if identical requests may reuse it.
     `copy_id` is set if the result comes from the copy of another datacenter.
+    `left_out` names the datacenters that a result for all of them lacks.
     """
 
     index: int
@@ -254,6 +255,7 @@ class ReadResult(Generic[T]):
     filtered: bool = False
     repeat: CachedRead | None = field(default=None, compare=False, repr=False)
     copy_id: str = ""
+    left_out: tuple[str, ...] = ()
 
 
 class ResultCache:

@@ -358,8 +358,11 @@ class Registry:
     def may(self, resource: str, access: str, name: str = "") -> bool:
         return True
 
-    def has_permission(self, resource: str, access: str, name: str = "") -> bool:
-        """Like `may`, but a permission that the token lacks is not reported as missing."""
+    def has_permission(self, resource: str, access: str, name: str = "", datacenter: str = "") -> bool:
+        """Like `may`, but a permission that the token lacks is not reported as missing.
+
+        With `datacenter`, return whether the token has the permission for lookups in the copy of that one.
+        """
         return True
 
     @property

@@ -10,6 +10,7 @@ from raftreg.api.endpoints.acl.validation import is_off, refuse
 from raftreg.api.responses import empty_response, json_response
 from raftreg.api.schema.acl import UUID, decoded, token_json
 from raftreg.api.schema.decode import STRING, Object
+from raftreg.datacenters import ALL
 from raftreg.errors import Refused
 from raftreg.http.message import Request, Response, text_response
 from raftreg.model.acl import MANAGEMENT, MODES, AclToken
@@ -108,15 +109,36 @@ async def put_mode(context: ApiContext, request: Request) -> Response:
 
 
 async def get_allowed(context: ApiContext, request: Request) -> Response:
-    """GET /v1/raftreg/acl/allowed: return whether the token has each `permission`, given as RESOURCE:ACCESS[:NAME]."""
+    """GET /v1/raftreg/acl/allowed: return whether the token has each `permission`, given as RESOURCE:ACCESS[:NAME].
+
+    With `lookup-dc`, the permissions are those for a lookup with that `?dc=`.
+    """
+    lookup_dc = request.query.get("lookup-dc")
     allowed = {}
     for permission in request.query.get_all("permission"):
         resource, access, name = (*permission.split(":", 2), "", "")[:3]
         if resource not in _RESOURCES or access not in ("read", "write"):
             expected = f"RESOURCE:read or RESOURCE:write[:NAME], with one of {', '.join(_RESOURCES)}"
             raise Refused(400, f"Invalid permission {permission!r}: expected {expected}")
-        allowed[permission] = context.registry.has_permission(resource, access, name)
+        allowed[permission] = _has_permission(context, resource, access, name, lookup_dc)
     return json_response(allowed, pretty="pretty" in request.query)
+
+
+def _has_permission(context: ApiContext, resource: str, access: str, name: str, lookup_dc: str) -> bool:
+    """Return whether the token has a permission in a datacenter. In ALL of them, any one is enough."""
+    registry = context.registry
+    links = {} if context.datacenters is None else context.datacenters.links
+    if lookup_dc in links:
+        return registry.has_permission(resource, access, name, lookup_dc)
+    if lookup_dc != ALL:
+        return registry.has_permission(resource, access, name)
+    if resource != "node":
+        return any(registry.has_permission(resource, access, name, datacenter) for datacenter in ("", *links))
+    # A lookup in all datacenters appends their names to remote nodes, but rules apply to the real names.
+    real_name, _, suffix = name.rpartition(".")
+    if real_name and suffix in links:
+        return registry.has_permission(resource, access, real_name, suffix)
+    return registry.has_permission(resource, access, name)
 
 
 async def get_missing(context: ApiContext, request: Request) -> Response:
