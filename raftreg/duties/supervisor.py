@@ -21,6 +21,7 @@ from raftreg.errors import NotApplied, OutcomeUnknown
 from raftreg.model.acl import AclMode
 from raftreg.registry import Registry
 from raftreg.state import Topic
+from raftreg.state.commands import ResultForgotten
 from raftreg.state.silence import HOLD_PERCENT
 
 log = logging.getLogger(__name__)
@@ -58,7 +59,7 @@ class DutyWorker:
             try:
                 wait_s = await duty.step()
                 pause_s = _PAUSE_S_MIN
-            except (NotApplied, OutcomeUnknown) as error:
+            except (NotApplied, OutcomeUnknown, ResultForgotten) as error:
                 log.debug("%s: %s; trying again", duty.name, error)
                 wait_s = pause_s
                 pause_s = min(pause_s * 2, _PAUSE_S_MAX)

@@ -35,6 +35,10 @@ OUTDATED_STATUS: Final = 409
 RULES_CHANGED: Final = (
     "the rules for keys changed before this request was applied: nothing was changed, send it again"
 )
+FORGOTTEN: Final = (
+    "rpc error: outcome unknown: this retry came too late to be matched with the original request, and "
+    "was not applied. Read the data to see whether the original was."
+)
 
 
 class Outdated(Refused):
@@ -52,12 +56,20 @@ class KeyRulesChanged(Outdated):
     """The values were validated by other key rules than the current ones."""
 
 
-_OUTDATED: Final = {OUTDATED: PermissionsChanged, RULES_CHANGED: KeyRulesChanged}
+class ResultForgotten(Refused):
+    """The request was delayed for so long that it may be a repetition, so the outcome of the write is unknown."""
+
+
+_ERROR_TYPES: Final = {
+    OUTDATED: PermissionsChanged,
+    RULES_CHANGED: KeyRulesChanged,
+    FORGOTTEN: ResultForgotten,
+}
 
 
 def refusal_of(status: int, text: str) -> Refused:
     """Return the error for a rejection that was stored or came from another node, where only its text identifies it."""
-    return _OUTDATED.get(text, Refused)(status, text)
+    return _ERROR_TYPES.get(text, Refused)(status, text)
 
 
 # A record that the write would replace or remove, and who owned it: kind, node, ID, owner ("" if it did not exist).

@@ -9,6 +9,7 @@ from raftreg.errors import NewerFormat, Refused
 from raftreg.state import absence, locks, placement, registration, snapshot, transactions
 from raftreg.state.changes import EVERYTHING, RESET, Applied, Changes
 from raftreg.state.commands import (
+    FORGOTTEN,
     OUTDATED,
     OUTDATED_STATUS,
     AbsenceSet,
@@ -63,10 +64,6 @@ from raftreg.versions import (
 )
 
 REFUSAL_MAX = 2048  # characters of an error message, which quotes the request and is stored with the results
-FORGOTTEN = (
-    "rpc error: outcome unknown: this retry came too late to be matched with the original request, and "
-    "was not applied. Read the data to see whether the original was."
-)
 # These describe the cluster rather than its data.
 _PRESERVED_ON_RESTORE: Final = ("results", "level", "times", "departures")
 

@@ -14,8 +14,15 @@ from raftreg.errors import NoLeader, Refused
 from raftreg.model import HTTP_META, SERF_HEALTH, SERVER_SERVICE, Check, Service, Session
 from raftreg.registry import ReadOptions
 from raftreg.state import Topic
-from raftreg.state.commands import CheckUpdate, Deregister, LevelRaise, Register, SessionCreate
-from raftreg.state.machine import FORGOTTEN
+from raftreg.state.commands import (
+    FORGOTTEN,
+    CheckUpdate,
+    Deregister,
+    LevelRaise,
+    Register,
+    SessionCreate,
+    refusal_of,
+)
 from raftreg.state.placement import MOVED_MAX
 from raftreg.state.queries import NodeServices, ServiceNodes, Sessions
 from raftreg.versions import INSTANCES
@@ -233,6 +240,8 @@ class FailingDuty:
         if self.steps == 1:
             raise NoLeader("none")
         if self.steps == 2:
+            raise refusal_of(500, FORGOTTEN)
+        if self.steps == 3:
             raise KeyError("a bug")
         self.worked.release()
         return 60.0

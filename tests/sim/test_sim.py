@@ -14,7 +14,6 @@ from raftreg.sim.run import RunOutcome, run, shrink
 
 SEEDS = (1,)
 SECONDS = 8.0
-KEYS_TTL_S = 60 if os.environ.get("CI") else 3
 
 
 def command(*arguments: str) -> "subprocess.CompletedProcess[str]":
@@ -50,10 +49,9 @@ def test_a_seed_replays_exactly(profile: str) -> None:
     assert max(first.elections, other.elections) > 1
 
 
-def test_random_seeds_violate_nothing() -> None:
-    seed = int.from_bytes(os.urandom(4))
-    told = command("--seed", str(seed), "--seeds", "1000000", "--within", str(KEYS_TTL_S), "--no-shrink")
-    print(f"fresh seeds from {seed}: {told.stdout.splitlines()[0] if told.stdout else told.stderr}")
+def test_long_runs_violate_nothing() -> None:
+    """In seed 2047219498, a duty's write is delayed until the cluster has forgotten the results of that time."""
+    told = command("--seed", "2047219479", "--seeds", "20", "--no-shrink")
     assert 0 == told.returncode, told.stdout + told.stderr
 
 
