@@ -11,6 +11,7 @@ Limits
 """
 
 from pathlib import Path
+from typing import Final
 
 from raftreg.clock import Clock
 from raftreg.consensus.members import name_of
@@ -19,6 +20,10 @@ from raftreg.consensus.storage.disk import Disk
 from raftreg.registry.replica import Replica
 from raftreg.state import State
 from raftreg.structs import FrozenStruct
+
+# The lost writes had indexes too, and some of those are fencing tokens that other systems remember. The new cluster
+# skips this many indexes, so that its tokens are higher unless the survivor missed even more writes.
+_INDEX_GAP: Final = 1_000_000
 
 
 class Contents(FrozenStruct, frozen=True):
@@ -74,5 +79,6 @@ class RecoveryDirectory:
 
     def make_cluster(self) -> tuple[str, Path]:
         """Convert the directory to a new single-member cluster. Return its ID and the location of the old files."""
+        self._replica.state.index += _INDEX_GAP
         members, previous = self._data_dir.make_cluster(self.survivor, self._replica, self._clock)
         return members.cluster_id, previous

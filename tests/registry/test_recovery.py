@@ -122,6 +122,25 @@ def contents(path: Path) -> dict[str, bytes]:
     return {str(file.relative_to(path)): file.read_bytes() for file in files}
 
 
+def test_indexes_after_a_recovery_exceed_those_of_the_lost_writes(tmp_path: Path) -> None:
+    """A fencing token is an index, so a lower one would be rejected by the system that it protects."""
+    indexes = []
+
+    async def write(registry: Registry) -> None:
+        await write_some(registry)
+        indexes.append((await registry.write(KVSet("last", b""))).index)
+
+    path = tmp_path / "n1"
+    on_node(path, write)
+    lagging = shutil.copytree(path, tmp_path / "lagging")
+    on_node(path, write)
+    on_node(path, write)
+    with RecoveryDirectory(lagging, SystemClock()) as survivor:
+        survivor.make_cluster()
+    on_node(lagging, write)
+    assert indexes == sorted(set(indexes))
+
+
 def test_lost_and_found_is_left_in_place(tmp_path: Path) -> None:
     """It belongs to root and cannot be moved."""
     on_node(tmp_path, write_some)
