@@ -21,7 +21,7 @@ from tests.e2e.cluster import request, wait_until
 
 @contextmanager
 def following(address: str, *arguments: str) -> Iterator["subprocess.Popen[str]"]:
-    """A command as a process of its own, which Ctrl-C ends with exit code 0."""
+    """A command as a process of its own, which Ctrl-C ends with exit code 0 and no unread warning."""
     environ = os.environ | {
         "RAFTREG_HTTP_ADDR": address,
         "PYTHONPATH": os.pathsep.join(sys.path),
@@ -70,10 +70,10 @@ def test_watch_prints_the_current_value_and_each_change(cli: Runner, node: DevNo
 def test_watch_pipes_the_result_to_a_handler(cli: Runner, node: DevNode, tmp_path: Path) -> None:
     seen = tmp_path / "seen"
     script = f'cat >>{seen}; echo "$CONSUL_INDEX $0" >>{seen}; exit 3'
-    with following(node.address, "watch", "key", "c", "--", "sh", "-c", script, "--http-addr"):
-        wait_until("the first answer", lambda: seen.exists() and "--http-addr" in seen.read_text())
+    with following(node.address, "watch", "key", "c", "--", "sh", "-c", script, "--http-addr") as process:
+        assert "exited with code 3" in process.stderr.readline()
         cli.output("kv", "put", "c", "1")
-        wait_until("the change", lambda: len(seen.read_text().splitlines()) == 4)
+        assert "exited with code 3" in process.stderr.readline()
         lines = seen.read_text().splitlines()
     entry = json.loads(lines[2])
     assert ("null", "MQ==", f"{entry['ModifyIndex']} --http-addr") == (lines[0], entry["Value"], lines[3])

@@ -3,6 +3,7 @@
 import http.client
 import os
 import re
+import signal
 import socket
 import ssl
 import sys
@@ -343,10 +344,15 @@ def test_run_starts_envoy_restarts_it_and_stops_it(mesh, web):
             "a response", lambda: (found := web.get("cart"))[0] == 200 and found, 60
         )
         assert expected == web.get("cart")
-        os.kill(_children(process.pid)[0], 9)
+        envoy = _children(process.pid)[0]
+        # A killed Envoy may be replaced before the next report, so it hangs first.
+        os.kill(envoy, signal.SIGSTOP)
         wait_until("a failing check", lambda: not mesh.get("/v1/health/service/cart?passing"))
+        os.kill(envoy, signal.SIGKILL)
         wait_until("the new Envoy", lambda: web.get("cart") == expected, 60)
-        (sidecar,) = mesh.get("/v1/health/connect/cart?passing")
+        (sidecar,) = wait_until(
+            "a passing check", lambda: mesh.get("/v1/health/connect/cart?passing") or None
+        )
     assert [] == mesh.get("/v1/health/connect/cart") == mesh.get("/v1/health/service/cart")
     # The instance was already deregistered, and Envoy still running.
     assert re.search("last call: (404|503)", (mesh.folder / f"run-{port}.log").read_text())

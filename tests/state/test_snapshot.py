@@ -3,6 +3,7 @@
 import contextlib
 import gc
 import sys
+import tracemalloc
 from io import BytesIO
 from typing import Any
 
@@ -15,6 +16,7 @@ from raftreg.errors import NewerFormat
 from raftreg.model import Check, Node, Service, Session
 from raftreg.state import State, codec, queries
 from raftreg.state.commands import (
+    FORGOTTEN,
     Failed,
     KVLock,
     KVOperand,
@@ -29,7 +31,6 @@ from raftreg.state.commands import (
     TxnOperation,
     WriteRequest,
 )
-from raftreg.state.machine import FORGOTTEN
 from raftreg.state.sections import LAYOUT
 from raftreg.state.snapshot import BYTES_PER_SLICE, ROWS_PER_SLICE
 from raftreg.state.wire import decode_batch, encode_batch, encode_request
@@ -185,20 +186,24 @@ def test_large_retained_results_are_dumped_in_small_chunks() -> None:
 
 
 @pytest.mark.slow
-def test_state_copy_is_freed_incrementally() -> None:
+def test_state_copy_is_freed_incrementally(request) -> None:
+    # Not sys.getallocatedblocks, which walks the heap that all earlier tests have left, at every traced line.
+    tracemalloc.start()
+    request.addfinalizer(tracemalloc.stop)
     state = State()
     for number in range(6000):
         service = Service("n", f"web-{number}", "web", (f"tag-{number}",))
         state.apply(WriteRequest(b"%d" % number, 0, Register("n", Node("n", "id", "10.0.0.1"), service)))
     copy = state.freeze()()
     del state
-    gc.collect()  # Garbage of other tests must not be freed during the measurement.
-    freed: list[int] = []
-    before = sys.getallocatedblocks()
+    gc.collect()  # Garbage must not be freed during the measurement.
+    first = before = tracemalloc.get_traced_memory()[0]
+    largest_step = 0
 
     def look(*_: object) -> Any:
-        nonlocal before
-        freed.append(before - (now := sys.getallocatedblocks()))
+        nonlocal before, largest_step
+        now = tracemalloc.get_traced_memory()[0]
+        largest_step = max(largest_step, before - now)
         before = now
         return look
 
@@ -209,8 +214,9 @@ def test_state_copy_is_freed_incrementally() -> None:
             pass
     finally:
         sys.settrace(tracer)
-    assert 6000 < sum(freed)
-    assert max(freed) < sum(freed) / 3
+    freed = first - before
+    assert 6000 * 100 < freed
+    assert largest_step < freed / 3
 
 
 @given(st.lists(requests_of(commands) | st.binary(max_size=10), max_size=8))
