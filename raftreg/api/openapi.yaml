@@ -1555,6 +1555,13 @@ paths:
           description: "`RESOURCE:read` or `RESOURCE:write`, optionally followed by `:NAME`."
           schema: {type: array, items: {type: string}}
           example: ["key:write:app/colour"]
+        - name: lookup-dc
+          in: query
+          description: |
+            Check the permissions for a lookup in this node's copy of that linked datacenter, since a policy may be
+            limited to some datacenters. With `*`, a permission in any datacenter is enough, and a remote catalog node
+            is named as in such a lookup: `host-7.dc2`. A name that is not linked means the local datacenter.
+          schema: {type: string}
         - $ref: "#/components/parameters/dc"
       responses:
         "200":
