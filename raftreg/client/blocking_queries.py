@@ -161,12 +161,19 @@ class FollowedRows:
         """Whether a lost row stays in use however many other rows the new cluster has."""
         return math.isinf(self._kind.refill_s)
 
-    def assume(self, body: bytes, cluster_id: str) -> bool:
-        """Begin with a response that an earlier program got from that cluster. Returns whether it is valid."""
-        try:
-            self.rows = self._parse(Reply(200, {}, body, node=""))
-        except Refused:
+    def assume(self, body: bytes, cluster_id: str, convert: Callable[[list[Row]], object]) -> bool:
+        """Begin with a response that an earlier program got from that cluster. Returns whether it is valid.
+
+        The file may have been edited, so the rows must pass `convert`, with which their owner will read them.
+        """
+        if not body.lstrip().startswith(b"["):
             return False
+        try:
+            rows = self._parse(Reply(200, {}, body, node=""))
+            convert(rows)
+        except (Refused, KeyError, TypeError, ValueError, AttributeError):
+            return False
+        self.rows = rows
         self._cluster.cluster_id = cluster_id
         return True
 
@@ -282,11 +289,11 @@ class FollowedRows:
             return None
         names = _listed([self._kind.name(row) for row in lost])
         if reply.is_from_copy:
-            # The copy's ID changes in both cases.
+            # A lagging copy has a lower index. In the other two cases, the copy's ID changes.
             return ClusterReplaced(
                 f"The copy of the other datacenter now lacks {names}, so the last data stays in use. "
-                "Either the link's token lost a permission, or that cluster was replaced. "
-                "Check that token, and that the service is registered there."
+                "Either the copy is behind, the link's token lost a permission, or that cluster was replaced. "
+                "Run `raftreg doctor`, check that token, and check that the service is registered there."
             )
         return ClusterReplaced(
             f"The cluster was replaced by one that lacks {names}, so the last data stays in use. {self._kind.remedy}"

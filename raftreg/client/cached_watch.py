@@ -5,13 +5,14 @@ import json
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from typing import Final, TypeVar
 
 from raftreg.client.blocking_queries import FollowedRows, Row, responses
 from raftreg.client.disk_cache import DiskCache
 from raftreg.client.errors import Unavailable
 from raftreg.client.failover import Reply
-from raftreg.client.subscriptions import ChangeSubscription
+from raftreg.client.subscriptions import ChangeSubscription, first_callback_error
 from raftreg.client.transport import Requests
 from raftreg.client.watch import Wakeup
 from raftreg.errors import RaftregError
@@ -33,10 +34,13 @@ class CachedWatch:
         apply: Callable[[list[Row]], Awaitable[None]],
         disk_cache: DiskCache,
         cache_key: str,
+        convert: Callable[[list[Row]], object],
     ) -> None:
+        """`convert` raises for rows that `apply` cannot read. It checks those from the disk cache."""
         self._requests = requests
         self._rows = rows
         self._apply = apply
+        self._convert = convert
         self._disk_cache = disk_cache
         self._cache_key = cache_key
         # A program with other addresses expects another cluster, and must not take that for a replacement.
@@ -50,6 +54,7 @@ class CachedWatch:
         self._iterators = 0
         self.state = requests.watches.new_state(subject)
         self.state.on_failure = self._wakeup.notify
+        self.state.callback_error = partial(first_callback_error, self._subscriptions)
 
     @property
     def has_data(self) -> bool:
@@ -196,7 +201,7 @@ class CachedWatch:
         if stored is None:
             return False
         body, age_s = stored
-        if not self._rows.assume(body, await self._stored_cluster_id()):
+        if not self._rows.assume(body, await self._stored_cluster_id(), self._convert):
             self._disk_cache.report_damage(self._cache_key)
             return False
         self._stored = self._rows.rows
@@ -209,8 +214,8 @@ class CachedWatch:
         if stored is None:
             return ""
         body, _age_s = stored
-        cluster_id: str = json.loads(body)
-        return cluster_id
+        cluster_id = json.loads(body)
+        return cluster_id if isinstance(cluster_id, str) else ""
 
     async def _store(self) -> None:
         """Write the rows in use to the disk cache."""

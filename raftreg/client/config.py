@@ -78,6 +78,7 @@ class FollowedSettings(Generic[T]):
             disk_cache=kept,
             # Instances that share a cache must not load each other's staged values.
             cache_key=f"config {prefix}" if instance is None else f"staged {instance} {prefix}",
+            convert=lambda rows: [relative_key(entry_of(row), prefix) for row in rows],
         )
 
     @property

@@ -57,6 +57,7 @@ class _WatchedService:
             apply=self._apply,
             disk_cache=disk_cache,
             cache_key=f"datacenter {dc} service {name}" if dc else f"service {name}",
+            convert=instances_from_rows,
         )
 
     def result(self, tag: str | None) -> Instances:

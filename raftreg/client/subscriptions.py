@@ -5,12 +5,16 @@ import logging
 import os
 import threading
 from collections.abc import Callable
-from typing import Any, Self
+from typing import Any, Final, Self
 
 from raftreg.client.supervision import log_recovery
 from raftreg.clock import Clock
 
 log = logging.getLogger("raftreg.client")
+
+_STUCK: Final = (
+    "The callback for the %s does not return, so it misses changes. Make sure that it cannot block."
+)
 
 
 def _is_synchronous_function(value: object) -> bool:
@@ -70,10 +74,7 @@ class ChangeSubscription:
             if self._is_stuck or not self._has_news or self._clock.now() - self._called_at < limit_s:
                 return
             self._is_stuck = True
-        log.warning(
-            "The callback for the %s does not return, so it misses changes. Make sure that it cannot block.",
-            self._subject,
-        )
+        log.warning(_STUCK, self._subject)
 
     def _notify(self) -> None:
         """Make sure that the callback gets the current value."""
@@ -108,3 +109,11 @@ class ChangeSubscription:
                 log.exception(
                     "The callback for the %s failed. It is called again at the next change.", self._subject
                 )
+
+
+def first_callback_error(subscriptions: set[ChangeSubscription]) -> str | None:
+    """Return the error of a callback that was reported as stuck in this process. Any thread may call this."""
+    for subscription in list(subscriptions):
+        if subscription._is_stuck and subscription._pid == os.getpid():
+            return _STUCK % subscription._subject
+    return None

@@ -73,6 +73,7 @@ class WatchState:
         self.invalid_data: str | None = None  # why current data is not in use; the owner logs that
         self.consequence = ""  # a sentence to add to the warning
         self.on_failure: Callable[[], object] = lambda: None
+        self.callback_error: Callable[[], str | None] = lambda: None  # why a callback misses changes
         self._clock = clock
         self._stale_s = stale_s
         self._warn = warn
@@ -118,7 +119,7 @@ class WatchState:
         """Return the current state. Any thread may call this."""
         failure = self.failure
         age = self.age
-        error = self.invalid_data
+        error = self.invalid_data or self.callback_error()
         if failure is not None and self._reported_kinds:
             error = describe_failure(failure)
         elif self._stale_s is not None and age > self._stale_s:

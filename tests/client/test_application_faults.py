@@ -95,7 +95,9 @@ def test_callback_that_hangs_is_reported_once(node, monkeypatch, caplog, release
         eventually(lambda: sizes)
         registry.kv.put("stuck/size", "1")
         eventually(lambda: logged(caplog, "WARNING", "callback"))
+        assert "callback" in registry.health().watches[0].error
         release.set()
         eventually(lambda: logged(caplog, "INFO", "callback"))
+        assert registry.health().ok
         eventually(lambda: sizes == [0, 1])
     assert 1 == len(logged(caplog, "WARNING", "callback"))

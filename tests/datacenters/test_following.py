@@ -4,7 +4,8 @@ import pytest
 
 from raftreg.cli.following import FollowedQuery
 from raftreg.client import AsyncClient
-from raftreg.client.failover import RegistryRequest
+from raftreg.client.failover import KnownNodes, RegistryRequest
+from raftreg.clock import SystemClock
 from tests.asynchronous import until
 from tests.datacenters.sites import ROOT, Sites, quick_links
 
@@ -116,3 +117,25 @@ async def test_lookup_in_all_datacenters_warns_while_one_is_left_out(tmp_path, m
             await until(lambda: client.health().ok)
             assert 2 == len(await client.lookup("web", dc="*"))
     assert 1 == caplog.text.count("is not up to date")
+
+
+async def test_warning_names_a_lagging_copy_as_a_cause_of_lost_instances(tmp_path):
+    async with Sites(tmp_path) as sites:
+        dc2 = await sites.start("dc2")
+        await dc2.register("web", id="old")
+        wire = await sites.wire(dc2)
+        lagging = await sites.start("dc1", {"dc2": wire})
+        await lagging.until_copied(dc2)
+        wire.drop()
+        await dc2.register("web", id="new")
+        current = await sites.start("dc1", {"dc2": dc2})
+        await current.until_copied(dc2)
+        async with AsyncClient([current.address, lagging.address]) as client:
+            client._requests.nodes = KnownNodes(client._requests.urls, SystemClock(), in_given_order=True)
+            assert 2 == len(await client.lookup("web", dc="dc2"))
+            await current.stop()
+            await until(lambda: error_of(client))
+            assert "the copy is behind" in error_of(client)
+            assert 2 == len(await client.lookup("web", dc="dc2"))
+            wire.restore()
+            await until(lambda: client.health().ok)
