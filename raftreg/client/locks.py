@@ -45,7 +45,7 @@ def check_lock_arguments(key: object, ttl: object, wait: object = None) -> None:
     """Raise ValueError for an argument with which no lock can be acquired."""
     if not isinstance(key, str) or not key:
         raise ValueError(f"`key` must be a string that is not empty, not {key!r}")
-    if not isinstance(ttl, int | float) or not _TTL_S_MIN <= ttl <= _TTL_S_MAX:
+    if not isinstance(ttl, Real) or not _TTL_S_MIN <= float(ttl) <= _TTL_S_MAX:
         raise ValueError(f"`ttl` must be between {_TTL_S_MIN} and {_TTL_S_MAX} seconds, not {ttl!r}")
     if not isinstance(wait, Real | None):
         raise ValueError(f"`wait` must be a number of seconds, or None for no limit, not {wait!r}")
@@ -61,13 +61,14 @@ class Lock:
         self, requests: Requests, key: str, ttl_s: float, wait_s: float | None, timeout_s: float
     ) -> None:
         check_lock_arguments(key, ttl_s, wait_s)
-        self.key = key
+        # A member of `class Key(str, Enum)` would have its value in JSON, but its name in a URL.
+        self.key = str.__str__(key)
         self._requests = requests
         self._clock = requests.clock
-        self._ttl_s = ttl_s
+        self._ttl_s = float(ttl_s)
         self._wait_s = wait_s
         self._timeout_s = timeout_s
-        self._state = WatchState(f"lock {key}", self._clock)
+        self._state = WatchState(f"lock {self.key}", self._clock)
         self._reset()
 
     def _reset(self) -> None:

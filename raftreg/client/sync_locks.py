@@ -1,12 +1,14 @@
 """The context manager for locks of the synchronous client."""
 
+import asyncio
 import inspect
 import os
 import threading
 from collections.abc import Callable
 from contextlib import ContextDecorator
+from contextvars import ContextVar
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from raftreg.client.locks import Lock, reentry_error
 from raftreg.client.loop_thread import shared_loop_thread
@@ -22,12 +24,25 @@ def check_runs_when_called(function: Callable[..., object]) -> None:
         raise TypeError("A generator would run after the lock is released. Take the lock in its body.")
 
 
+class _Block(NamedTuple):
+    """A `with` block that has been entered."""
+
+    lock: Lock
+    pid: int
+    thread: int
+
+
+# The blocks around the running code. The thread alone does not identify a caller: FastAPI enters a dependency in a
+# pool thread, which then serves other requests, each in a context of its own.
+_enclosing: ContextVar[tuple[_Block, ...]] = ContextVar("raftreg: locks", default=())
+
+
 class BlockingLock(ContextDecorator):
     """Holds a lock during a `with` block. Threads that share it exclude each other through the registry."""
 
     def __init__(self, new_lock: Callable[[], Lock]) -> None:
         self._new_lock = new_lock
-        self._locks: dict[tuple[int, int], Lock] = {}  # by process and thread
+        self._blocks: list[_Block] = []  # oldest first; all but the last have lost the lock
 
     def __call__(self, function: Function) -> Function:
         """Decorate a function, so that each call holds the lock."""
@@ -36,35 +51,44 @@ class BlockingLock(ContextDecorator):
 
     def __enter__(self) -> Lock:
         lock = self._new_lock()
-        if _caller() in self._locks:
+        if self._own_block() is not None:
             raise reentry_error(lock.key)
         try:
-            self._locks[_caller()] = shared_loop_thread().run(lock.__aenter__())
+            shared_loop_thread().run(lock.__aenter__())
         except BaseException:
             # Ctrl-C or a gevent timeout may have arrived just as the acquisition succeeded.
             shared_loop_thread().run(lock._abandon())
             raise
+        block = _Block(lock, os.getpid(), threading.get_ident())
+        self._blocks.append(block)
+        # A block that another thread has left is still listed in this context.
+        still_open = [other for other in _enclosing.get() if other.lock._task is not None]
+        _enclosing.set((*still_open, block))
         return lock
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        lock = self._locks.pop(_caller(), None) or self._take_from_other_thread()
-        if lock is None:
+        # FastAPI leaves a dependency in any thread. Ending the oldest block never takes the lock from a newer holder.
+        block = self._own_block() or next(iter(self._blocks_of_process()), None)
+        if block is None:
             return  # This is a forked child, and the lock belongs to its parent.
+        self._blocks.remove(block)
+        _enclosing.set(tuple(other for other in _enclosing.get() if other is not block))
         try:
-            shared_loop_thread().run(lock.__aexit__(kind, error, trace))
+            shared_loop_thread().run(block.lock.__aexit__(kind, error, trace))
         except BaseException:
-            shared_loop_thread().run(lock._abandon())
+            shared_loop_thread().run(block.lock._abandon())
             raise
 
-    def _take_from_other_thread(self) -> Lock | None:
-        """Return the oldest lock of this process. FastAPI enters and exits a dependency in different threads."""
-        for pid, thread in list(self._locks):
-            if pid == os.getpid():
-                return self._locks.pop((pid, thread))
+    def _own_block(self) -> _Block | None:
+        """Return the block that the caller has entered, if any."""
+        # Tasks have separate contexts too, but a task that waits would block the holder's event loop.
+        is_in_task = asyncio._get_running_loop() is not None
+        for block in self._blocks_of_process():
+            if block.thread == threading.get_ident() and (is_in_task or block in _enclosing.get()):
+                return block
         return None
 
-
-def _caller() -> tuple[int, int]:
-    return os.getpid(), threading.get_ident()
+    def _blocks_of_process(self) -> list[_Block]:
+        return [block for block in self._blocks.copy() if block.pid == os.getpid()]

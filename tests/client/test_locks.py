@@ -4,7 +4,11 @@ import asyncio
 import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import Context
 from dataclasses import dataclass
+from enum import Enum
+from fractions import Fraction
 
 import anyio
 import pytest
@@ -295,6 +299,53 @@ def test_another_thread_may_leave_the_block(node):
         pool.submit(manager.__enter__).result()
         manager.__exit__(None, None, None)
         assert registry.kv.get("lock/handed-over") is None
+
+
+def test_a_pool_thread_that_has_entered_for_one_request_may_wait_for_the_next(node):
+    """FastAPI enters a dependency in a new context, and in a thread that then serves other requests."""
+    with Client(node.address) as registry:
+        manager = registry.lock("lock/dependency", wait=0)
+        first = Context().run(manager.__enter__)
+        with pytest.raises(Busy):
+            Context().run(manager.__enter__)
+        assert first.held
+        Context().run(manager.__exit__, None, None, None)
+        assert registry.kv.get("lock/dependency") is None
+
+
+def test_a_request_that_lost_the_lock_does_not_release_it_for_the_next_one(node):
+    with Client(node.address) as registry, ThreadPoolExecutor(1) as pool:
+        manager = registry.lock("lock/next-request")
+        pool.submit(Context().run, manager.__enter__).result()
+        registry.kv.delete("lock/next-request")
+        second = Context().run(manager.__enter__)
+        with suppress(LockLost):  # The first request ends in the thread in which the second began.
+            Context().run(manager.__exit__, None, None, None)
+        assert second.held
+        Context().run(manager.__exit__, None, None, None)
+
+
+async def test_a_task_cannot_block_its_loop_to_wait_for_another_task(node):
+    async def enter(manager):
+        manager.__enter__()
+
+    with Client(node.address) as registry:
+        manager = registry.lock("lock/one-loop", wait=0)
+        await asyncio.create_task(enter(manager))
+        with pytest.raises(RuntimeError, match="not reentrant"):
+            await asyncio.create_task(enter(manager))
+        manager.__exit__(None, None, None)
+
+
+def test_a_member_of_a_string_enum_locks_its_value(node):
+    keys = Enum("Key", {"NIGHTLY": "lock/nightly"}, type=str)
+    with Client(node.address) as registry, registry.lock(keys.NIGHTLY, wait=0) as lock:
+        assert lock.session == registry.kv.get("lock/nightly").session
+
+
+def test_the_ttl_may_be_any_real_number(node):
+    with Client(node.address) as registry, registry.lock("lock/real", ttl=Fraction(21, 2)) as lock:
+        assert "10.5s" == json.loads(node.get(f"/v1/session/info/{lock.session}"))[0]["TTL"]
 
 
 @pytest.mark.parametrize("value", [b"", b"apples 40", b"\xff"])
