@@ -8,6 +8,7 @@ import math
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from decimal import Decimal
 from enum import Enum
 from numbers import Real
 from types import TracebackType
@@ -85,7 +86,7 @@ class InstanceSpec:
                 raise TypeError(f"`meta` must have strings as values, but {key!r} is {type(value).__name__}")
         if self.weight not in range(1, _WEIGHT_MAX + 1):
             raise ValueError(f"`weight` must be an integer from 1 to {_WEIGHT_MAX}, not {self.weight!r}")
-        if not isinstance(self.drain, Real):
+        if not isinstance(self.drain, Real | Decimal):
             raise TypeError(f"`drain` must be a number of seconds, not {self.drain!r}")
 
     def id_at(self, address: str) -> str:
@@ -128,7 +129,7 @@ class RegisteredProgram:
         self._timeout_s = timeout_s
         self._worker = worker
         self._lookups = lookups
-        self._interval_s = what.ttl / _BEATS_PER_TTL
+        self._interval_s = float(what.ttl) / _BEATS_PER_TTL
         self._readiness = Readiness(what.service, what.ready, self._interval_s)
         self._state = WatchState(f"registration of {what.service}", requests.clock)
         self._finished = asyncio.Event()
@@ -185,7 +186,7 @@ class RegisteredProgram:
         was_registered = await asyncio.shield(self._leaving)
         # Without a signal, a worker's server has stopped serving already, so there is nothing to drain.
         if is_first and was_registered and (told or self._worker is None):
-            await asyncio.sleep(self._spec.drain)
+            await asyncio.sleep(float(self._spec.drain))
 
     async def _deregister(self, is_explicit: bool) -> bool:
         """Deregister unless other workers remain. Return whether the instance was registered."""
@@ -374,6 +375,6 @@ class RegisteredProgram:
             "Port": spec.port,
             "Tags": list(spec.tags),
             "Meta": dict(spec.meta),
-            "Weights": {"Passing": spec.weight, "Warning": 1},
+            "Weights": {"Passing": int(spec.weight), "Warning": 1},
             "Check": check,
         }

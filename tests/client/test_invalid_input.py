@@ -2,6 +2,7 @@
 
 import json
 import socket
+from decimal import Decimal
 from fractions import Fraction
 
 import pytest
@@ -70,6 +71,14 @@ def test_invalid_keys_and_ports_are_named_in_the_error():
 def test_a_registration_that_can_never_work_is_rejected_at_the_call(name, value):
     with pytest.raises((TypeError, ValueError), match=f"^`{name}` must"):
         AsyncClient("127.0.0.1:1").registered("web", port=1, **{name: value})
+
+
+@pytest.mark.parametrize("options", [{"drain": Decimal("0.01")}, {"ttl": Decimal(10)}, {"weight": 2.0}])
+def test_a_registration_takes_numbers_of_other_types(node, options):
+    with socket.create_server(("127.0.0.1", 0)) as server, Client(node.address) as registry:
+        port = server.getsockname()[1]
+        with registry.registered("numbers", port=port, required=True, **{"drain": 0} | options):
+            assert options.get("weight", 1) == registry.pick("numbers").weight
 
 
 def test_an_empty_address_is_left_to_the_node(node):
