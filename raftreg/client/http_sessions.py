@@ -18,6 +18,7 @@ from raftreg.client.discovery import Lookups
 from raftreg.client.errors import NoInstance
 from raftreg.client.identity import MeshIdentity
 from raftreg.client.load_balancing import least_latency, random, round_robin, weighted
+from raftreg.client.loop_thread import is_on_shared_loop
 from raftreg.client.records import ServiceInstance
 from raftreg.client.retries import SAFE_METHODS, AttemptFailure, HttpAttempts
 
@@ -220,10 +221,21 @@ class ServiceSessions:
 
 async def _choose(lookups: Lookups, balancer: Balancer, tried: _Tried) -> ChosenInstance:
     found = await lookups.find(balancer.service, tag=None, max_age=None)
-    try:
-        return balancer.choose(found, lookups.calls(balancer.service), tried)
-    except NoInstance as error:
-        raise NoInstanceToConnect(error.service, error.instances, error.wanted) from None
+    calls = lookups.calls(balancer.service)
+
+    def choose() -> ChosenInstance:
+        try:
+            return balancer.choose(found, calls, tried)
+        except NoInstance as error:
+            raise NoInstanceToConnect(error.service, error.instances, error.wanted) from None
+        except StopIteration as error:  # asyncio would never deliver it from a thread.
+            raise RuntimeError("`by` raised StopIteration") from error
+
+    is_built_in = getattr(balancer.by, "__module__", None) == round_robin.__module__
+    if is_built_in or not is_on_shared_loop():
+        return choose()
+    # On the synchronous client's loop, a slow function would delay heartbeats and the renewals of locks.
+    return await asyncio.to_thread(choose)
 
 
 class NoInstanceToConnect(NoInstance, aiohttp.ClientConnectionError):

@@ -7,14 +7,14 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
-from raftreg.client.calls import Balancer, InstanceCall, check_identity
+from raftreg.client.calls import Balancer, ChosenInstance, InstanceCall, check_identity
 from raftreg.client.client import AsyncClient
 from raftreg.client.config import FollowedSettings
 from raftreg.client.failover import Stats
 from raftreg.client.identity import MeshIdentity
 from raftreg.client.kv import AsyncKeyValues, KeyUpdate
 from raftreg.client.leaders import LeaderFunction, blocking_leader
-from raftreg.client.load_balancing import Picker, round_robin
+from raftreg.client.load_balancing import Picker, choose_instance, round_robin
 from raftreg.client.locks import check_lock_arguments
 from raftreg.client.loop_thread import _caller_state, shared_loop_thread
 from raftreg.client.readiness import ReadyFunction, check_synchronous
@@ -293,10 +293,27 @@ class Client(Blocking):
         self._handle.close()
 
     lookup = called_here(AsyncClient.lookup)
-    pick = called_here(AsyncClient.pick)
-    _choose = called_here(AsyncClient._choose)
     watch = iterated(AsyncClient.watch)
     events = iterated(AsyncClient.events)
+
+    def pick(
+        self,
+        service: str,
+        *,
+        tag: str | None = None,
+        by: Picker = round_robin,
+        prefer: Mapping[str, str] | None = None,
+        max_age: float | None = None,
+        dc: str | None = None,
+    ) -> ServiceInstance:
+        """Return a healthy instance, chosen by the load balancer `by`. See `AsyncClient.pick`."""
+        # `by` may be the application's code, which must not run on the background loop.
+        found = self.lookup(service, max_age=max_age, dc=dc)
+        return choose_instance(found, self._client._lookups.of(dc).calls(service), tag, by, prefer or {})
+
+    def _choose(self, balancer: Balancer, tried: Sequence[ServiceInstance]) -> ChosenInstance:
+        found = self.lookup(balancer.service)
+        return balancer.choose(found, self._client._lookups.calls(balancer.service), tried)
 
     def on_change(
         self,

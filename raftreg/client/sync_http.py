@@ -8,6 +8,7 @@ from types import TracebackType
 from typing import Any, Self
 
 import aiohttp
+from aiohttp.helpers import parse_mimetype
 from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
@@ -47,8 +48,12 @@ class Fetched(_ResponseHead):
 
     @property
     def text(self) -> str:
-        """The body decoded as UTF-8."""
-        return self.body.decode("utf-8")
+        """The body, decoded with the charset in `Content-Type`. If that is missing or unknown, UTF-8 is used."""
+        content_type = parse_mimetype(self.headers.get("Content-Type", ""))
+        try:
+            return self.body.decode(content_type.parameters.get("charset", "utf-8"))
+        except LookupError:
+            return self.body.decode("utf-8")
 
     def __enter__(self) -> Self:
         return self

@@ -23,7 +23,9 @@ from raftreg.client import (
 from raftreg.client.kv import AsyncKeyValues
 from raftreg.client.loop_thread import shared_loop_thread
 from raftreg.client.sync import KeyValues
+from raftreg.client.sync_http import Fetched
 from tests.client.following import Pool
+from tests.client.listening import Program
 from tests.client.test_process_models import IGNORE_FORK_WARNING
 
 pytestmark = pytest.mark.quick
@@ -274,3 +276,44 @@ registry.kv.get("a")
         timeout=60,
     )
     assert (0, "", "") == (done.returncode, done.stdout, done.stderr)
+
+
+@pytest.mark.parametrize("method", ["pick", "using", "http"])
+def test_a_custom_policy_does_not_run_on_the_background_loop(node, method):
+    on_loop = []
+
+    def first(instances, calls):
+        on_loop.append(shared_loop_thread().is_current)
+        return instances[0]
+
+    service = f"policy-{method}"
+    with Program() as program, Client(node.address) as registry:
+        node.register(service, program.port)
+        if method == "pick":
+            registry.pick(service, by=first)
+        elif method == "using":
+            with registry.using(service, by=first):
+                pass
+        else:
+            registry.http(service, by=first).get("/")
+    assert [False] == on_loop
+
+
+def test_a_custom_policy_that_finds_nothing_fails_the_request(node):
+    node.register("policy-empty", 1)
+    with Client(node.address) as registry, pytest.raises(RuntimeError, match="StopIteration"):
+        registry.http("policy-empty", by=lambda instances, calls: next(iter(()))).get("/")
+
+
+@pytest.mark.parametrize(
+    ("content_type", "encoding"),
+    [
+        ("text/plain; charset=ISO-8859-1", "latin-1"),
+        ('text/plain;Charset="utf-16-le"', "utf-16-le"),
+        ("text/plain; charset=unknown", "utf-8"),
+        ("text/plain", "utf-8"),
+        ("", "utf-8"),
+    ],
+)
+def test_the_text_of_a_response_follows_its_charset(content_type, encoding):
+    assert "café" == Fetched(200, {"Content-Type": content_type}, "café".encode(encoding)).text
