@@ -8,6 +8,7 @@ from raftreg.checks.dial import (
     Connector,
     HostResolver,
     ProbeFailed,
+    TargetUnreachable,
     TLSContexts,
     dial,
     split_target,
@@ -82,7 +83,8 @@ class UDPProbe:
                     here = connection.getsockname()
                     peer_address = connection.getpeername()
                     pair = f"{Address(*here[:2])}->{Address(*peer_address[:2])}"
-                    raise ProbeFailed(f"read udp {pair}: read: {system_text(error)}") from None
+                    failure = ProbeFailed if isinstance(error, ConnectionError) else TargetUnreachable
+                    raise failure(f"read udp {pair}: read: {system_text(error)}") from None
 
         # Allow time for the name lookup in addition to the wait for a reply.
         await dial(self._resolver, "udp", target, 2 * self._timeout_s + 1.0, ask)

@@ -111,6 +111,19 @@ async def test_only_a_refusal_shows_that_the_host_was_reached(code):
     assert (code != errno.ECONNREFUSED) == isinstance(failed.value, TargetUnreachable)
 
 
+@pytest.mark.parametrize("code", [errno.EHOSTUNREACH, errno.EPERM, errno.ECONNREFUSED])
+async def test_udp_packet_that_a_firewall_stops_has_not_reached_the_host(code, monkeypatch):
+    def send(self, data):
+        raise OSError(code, "")
+
+    probe = ProbeFactory(ProbeSettings()).make(Probe("udp", options={"UDP": "127.0.0.1:1"}))
+    with monkeypatch.context() as patch:
+        patch.setattr(socket.socket, "send", send)
+        with pytest.raises(ProbeFailed) as failed:
+            await probe()
+    assert (code != errno.ECONNREFUSED) == isinstance(failed.value, TargetUnreachable)
+
+
 @pytest.mark.parametrize(("option", "scheme"), [("HTTP", "http://"), ("GRPC", ""), ("H2PING", "")])
 async def test_silent_target_is_unreachable(option, scheme):
     with socket.create_server(("127.0.0.1", 0)) as silent:
