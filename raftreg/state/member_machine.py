@@ -1,6 +1,6 @@
 """Defines which instances run on a member's machine. Absences, takeovers of probes and moves all follow it."""
 
-from raftreg.model import SERF_HEALTH, Service
+from raftreg.model import SERF_HEALTH, Check, Service
 from raftreg.model.instances import fold_address
 from raftreg.model.probe_targets import is_loopback
 from raftreg.state.host import NODE_LEVEL, Host
@@ -28,7 +28,7 @@ def needs_member(host: Host, service: Service) -> bool:
         return False
     if not service.address or _has_local_check(host, service):
         return True
-    return not any(is_monitored(check) for check in host.checks_of(service.id))
+    return not any(_fails_with_machine(check) for check in host.checks_of(service.id))
 
 
 def stays_on_member(host: Host, service: Service) -> bool:
@@ -46,6 +46,11 @@ def stays_on_member(host: Host, service: Service) -> bool:
 def has_own_machine(host: Host) -> bool:
     """Members that reach each other over loopback share one machine, so each can stand in for the others."""
     return not is_loopback(host.node.address)
+
+
+def _fails_with_machine(check: Check) -> bool:
+    """A UDP probe passes without a reply, so it cannot tell a dead machine from a healthy one."""
+    return check.probe is not None and check.probe.kind != "udp" and is_monitored(check)
 
 
 def _has_local_check(host: Host, service: Service) -> bool:

@@ -31,6 +31,7 @@ async def fail_n2(scene):
         ("n2", LOCALHOST, False),
         ("192.0.2.1", LOCALHOST, False),
         ("192.0.2.1", Probe("script"), False),
+        ("n2", Probe("udp", options={"UDP": "n2:53"}), False),
         ("N2", NETWORK, True),
         ("n2", Probe("ttl", ttl_s=600), True),
     ],
