@@ -3,11 +3,12 @@
 import asyncio
 import inspect
 import os
+import sys
 import threading
 from collections.abc import Callable
 from contextlib import ContextDecorator
 from contextvars import ContextVar
-from types import TracebackType
+from types import FrameType, TracebackType
 from typing import Any, NamedTuple, TypeVar
 
 from raftreg.client.locks import Lock, reentry_error
@@ -30,6 +31,7 @@ class _Block(NamedTuple):
     lock: Lock
     pid: int
     thread: int
+    generator: FrameType | None  # the frame of the generator that contains the `with` statement, if one does
 
 
 # The blocks around the running code. The thread alone does not identify a caller: FastAPI enters a dependency in a
@@ -59,7 +61,7 @@ class BlockingLock(ContextDecorator):
             # Ctrl-C or a gevent timeout may have arrived just as the acquisition succeeded.
             shared_loop_thread().run(lock._abandon())
             raise
-        block = _Block(lock, os.getpid(), threading.get_ident())
+        block = _Block(lock, os.getpid(), threading.get_ident(), _if_generator(sys._getframe(1)))
         self._blocks.append(block)
         # A block that another thread has left is still listed in this context.
         still_open = [other for other in _enclosing.get() if other.lock._task is not None]
@@ -69,9 +71,8 @@ class BlockingLock(ContextDecorator):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        # FastAPI leaves a dependency in any thread. Ending the oldest block never takes the lock from a newer holder.
-        block = self._own_block() or next(iter(self._blocks_of_process()), None)
-        if block is None:
+        block = self._ending_block(sys._getframe(1))
+        if block is None or block.pid != os.getpid():
             return  # This is a forked child, and the lock belongs to its parent.
         self._blocks.remove(block)
         _enclosing.set(tuple(other for other in _enclosing.get() if other is not block))
@@ -80,6 +81,15 @@ class BlockingLock(ContextDecorator):
         except BaseException:
             shared_loop_thread().run(block.lock._abandon())
             raise
+
+    def _ending_block(self, frame: FrameType) -> _Block | None:
+        """Return the block that the code in `frame` is leaving."""
+        # FastAPI resumes a dependency in any thread and in a new context, so only the generator identifies its block.
+        for block in self._blocks.copy():
+            if block.generator is frame:
+                return block
+        # If the caller is still unknown, ending the oldest block never takes the lock from a newer holder.
+        return self._own_block() or next(iter(self._blocks_of_process()), None)
 
     def _own_block(self) -> _Block | None:
         """Return the block that the caller has entered, if any."""
@@ -92,3 +102,8 @@ class BlockingLock(ContextDecorator):
 
     def _blocks_of_process(self) -> list[_Block]:
         return [block for block in self._blocks.copy() if block.pid == os.getpid()]
+
+
+def _if_generator(frame: FrameType) -> FrameType | None:
+    """Return the frame if it is a generator's. Any other may be that of a pool thread, which serves many callers."""
+    return frame if frame.f_code.co_flags & inspect.CO_GENERATOR else None

@@ -325,6 +325,24 @@ def test_a_request_that_lost_the_lock_does_not_release_it_for_the_next_one(node)
         Context().run(manager.__exit__, None, None, None)
 
 
+def test_only_the_request_that_lost_the_lock_fails_when_the_next_one_ends_first(node):
+    def dependency():
+        with manager as lock:
+            yield lock
+
+    with Client(node.address) as registry:
+        manager = registry.lock("lock/overtaken")
+        slow, quick = dependency(), dependency()
+        lost = Context().run(next, slow)
+        registry.kv.delete("lock/overtaken")
+        Context().run(next, quick)
+        wait_until("the loss", lambda: not lost.held)
+        Context().run(next, quick, None)
+        assert registry.kv.get("lock/overtaken") is None
+        with pytest.raises(LockLost):
+            Context().run(next, slow, None)
+
+
 async def test_a_task_cannot_block_its_loop_to_wait_for_another_task(node):
     async def enter(manager):
         manager.__enter__()
