@@ -164,8 +164,8 @@ def _convert_reading(value: Any, hint: Any) -> Any:
 
 
 def _convert_item(item: Any, members: list[Any]) -> Any:
-    """Convert an item of a JSON value. JSON has its own `null`, so an empty string stays a string if it may."""
-    if item in _NONE and str in members:
+    """Convert an item of a JSON value. JSON has its own numbers and `null`, so a string stays a string if it may."""
+    if isinstance(item, str) and str in members:
         return item
     return _convert(item, members)
 

@@ -91,6 +91,7 @@ def load(model, keys):
         (list[bytes], '["abcd"]', [b"abcd"]),
         (list[int], '["007"]', [7]),
         (list[str | None], '["", "null", null]', ["", "null", None]),
+        (list[str | int | bool], '["01234", "no", 7]', ["01234", "no", 7]),
         (dict[str, bool], '{"a": "on", "b": "no"}', {"a": True, "b": False}),
         (dict[str, object], '{"a": 1}', {"a": 1}),
         (dict[str, list[int] | set[int]], '{"a": [1]}', {"a": [1]}),
