@@ -111,34 +111,27 @@ def event_messages(
 
 # --- Queries
 
-
-def _check_permissions(check: Row) -> set[str]:
-    service = {f"service:read:{check['ServiceName']}"} if check["ServiceName"] else set()
-    return {f"node:read:{check['Node']}", *service}
-
-
 _CHECKS: Final = replace(
     INSTANCES,
     identify=lambda check: (check["Node"], check["CheckID"]),
     name=lambda check: check["CheckID"],
-    permissions=_check_permissions,
+    permissions=lambda check: {f"service:read:{check['ServiceName']}"} if check["ServiceName"] else set(),
+    node=lambda check: check["Node"],
 )
 _SERVICES: Final = replace(
     INSTANCES,
     identify=lambda service: service["Name"],
     name=lambda service: service["Name"],
     permissions=lambda service: {f"service:read:{service['Name']}"},
+    node=lambda service: "",
 )
 
 
 class _FollowedCatalog(FollowedRows):
     """A list of all services or checks, which has the nodes' own rows even in an empty cluster."""
 
-    def _release_lost(self, current: list[Row]) -> None:
-        self._lost -= self._identities(current)
-        super()._release_lost(
-            [row for row in current if self._kind.name(row) not in (SERVER_SERVICE, "serfHealth")]
-        )
+    def _shows_refill(self, row: Row) -> bool:
+        return self._kind.name(row) not in (SERVER_SERVICE, "serfHealth")
 
 
 class _FollowedServices(_FollowedCatalog):

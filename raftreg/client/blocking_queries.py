@@ -2,9 +2,10 @@
 
 import asyncio
 import math
+from collections import defaultdict
 from collections.abc import AsyncGenerator, Callable, Hashable, Iterable
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from raftreg.client.errors import Unavailable
 from raftreg.client.failover import RegistryRequest, Reply
@@ -105,13 +106,14 @@ def _permission_scope(query: RegistryRequest) -> dict[str, object]:
     return {"lookup-dc": datacenter} if is_lookup else {"dc": datacenter}
 
 
-def hidden_error(permissions: Iterable[str]) -> Denied:
+def hidden_error(permissions: Iterable[str], datacenter: str = "") -> Denied:
     """Return the error for data that ACLs hide because the token lacks these permissions."""
     names = []
     for permission in sorted(permissions):
         resource, access, name = permission.split(":", 2)
         names.append(f'{resource}:{access} "{name}"')
-    return Denied(names[0], text=f"ACLs hide the data, because the token lacks {_listed(names)}")
+    where = f" in datacenter {datacenter}" if datacenter else ""
+    return Denied(names[0], text=f"ACLs hide the data, because the token lacks {_listed(names)}{where}")
 
 
 async def why_empty(
@@ -133,9 +135,24 @@ class RowKind:
 
     identify: Callable[[Row], Hashable]
     name: Callable[[Row], str]
-    permissions: Callable[[Row], set[str]]  # what a token needs to see the row
+    permissions: Callable[[Row], set[str]]  # what a token needs to see the row, besides reading its node
     refill_s: float  # how long lost rows are retained once a new cluster has any row
     remedy: str  # for lost rows
+    node: Callable[[Row], str] = lambda row: ""  # the catalog node, if the row has one
+
+
+class _Place(NamedTuple):
+    """Where a row comes from."""
+
+    datacenter: str  # empty unless the query spans all datacenters
+    node: str  # as that datacenter names it
+
+
+class _Hidden(NamedTuple):
+    """The rows that ACLs hide, and the error that explains it."""
+
+    identities: set[Hashable]
+    error: Denied | None
 
 
 class FollowedRows:
@@ -153,13 +170,18 @@ class FollowedRows:
         self._cluster = ClusterTracker()
         self._body: bytes | None = None
         self._last_visible: Row | None = None
-        self._lost: set[Hashable] = set()
-        self._refilling_since: float | None = None
+        self._datacenters: list[str] = []  # for a query of all of them; the first is the local one
+        self._lost: dict[Hashable, str] = {}  # the datacenter of each lost row
+        self._refilling_since: dict[str, float] = {}  # by datacenter
 
     @property
     def retains_lost_rows(self) -> bool:
         """Whether a lost row stays in use however many other rows the new cluster has."""
         return math.isinf(self._kind.refill_s)
+
+    @property
+    def _spans_datacenters(self) -> bool:
+        return self.request.parameters.get("dc") == "*"
 
     def assume(self, body: bytes, cluster_id: str, convert: Callable[[list[Row]], object]) -> bool:
         """Begin with a response that an earlier program got from that cluster. Returns whether it is valid.
@@ -190,16 +212,16 @@ class FollowedRows:
         reply, current, hidden = await self._find_hidden(reply, previous)
         if current:
             self._last_visible = current[0]
-        denied = hidden_error(set().union(*hidden.values())) if hidden else None
+        denied = hidden.error
         if denied is None and may_be_filtered(self._requests, reply):
             denied = await self._why_incomplete(reply, current)
         # The index of all datacenters is a sum, which decreases when a link fails.
-        compare_index = denied is None and self.request.parameters.get("dc") != "*"
+        compare_index = denied is None and not self._spans_datacenters
         if self._cluster.is_replaced(reply, compare_index=compare_index):
-            self._lost = set(previous)
-            self._refilling_since = None
+            self._lost = {key: self._place(row).datacenter for key, row in previous.items()}
+            self._refilling_since = {}
         self._release_lost(current)
-        retained = [row for key, row in previous.items() if key in hidden or key in self._lost]
+        retained = [row for key, row in previous.items() if key in hidden.identities or key in self._lost]
         rows = [*current, *retained]
         if rows != self.rows:
             self.rows = rows
@@ -236,29 +258,55 @@ class FollowedRows:
         if self._last_visible is None:
             return await why_empty(self._requests, reply, self._permission, self.request)
         # The token may read only a part of the result. While it still may, that part is really empty.
-        needed = self._kind.permissions(self._last_visible)
-        missing = await missing_permissions(self._requests, needed, self.request)
-        return hidden_error(missing) if missing else None
+        return (await self._hidden_among([self._last_visible])).error
 
     async def _find_hidden(
         self, reply: Reply, previous: dict[Hashable, Row]
-    ) -> tuple[Reply, list[Row], dict[Hashable, set[str]]]:
-        """Return the response to use, its rows, and the permissions that the token lacks for each vanished row."""
+    ) -> tuple[Reply, list[Row], _Hidden]:
+        """Return the response to use, its rows, and the previous rows that ACLs now hide."""
         # Vanished rows that the token may read. If the next response lacks them too, they were deleted.
         readable: set[Hashable] = set()
         while True:
             current = self._parse(reply)
+            if self._spans_datacenters and previous.keys() - self._identities(current):
+                # Only rows that vanish need their datacenter, so other changes do not cost this request.
+                request = RegistryRequest("GET", "/v1/catalog/datacenters")
+                self._datacenters = (await self._requests.send(request, OUTAGE_S)).json()
             if not may_be_filtered(self._requests, reply):
-                return reply, current, {}
+                return reply, current, _Hidden(set(), None)
             vanished = previous.keys() - self._identities(current) - readable
-            needed = {key: self._kind.permissions(previous[key]) for key in vanished}
-            missing = await missing_permissions(self._requests, set().union(*needed.values()), self.request)
-            hidden = {key: needed[key] & missing for key in vanished if needed[key] & missing}
-            if hidden.keys() == vanished:
+            hidden = await self._hidden_among([previous[key] for key in vanished])
+            if hidden.identities == vanished:
                 return reply, current, hidden
             # The permission may have been granted after the response, so only a later one proves a deletion.
-            readable |= vanished - hidden.keys()
+            readable |= vanished - hidden.identities
             reply = await self._requests.send(replace(self.request, tries={}), OUTAGE_S)
+
+    async def _hidden_among(self, rows: list[Row]) -> _Hidden:
+        """Return the rows that the token may not read. A policy may apply to only some of their datacenters."""
+        needed_in: defaultdict[str, dict[Hashable, set[str]]] = defaultdict(dict)
+        for row in rows:
+            place = self._place(row)
+            for_node = {f"node:read:{place.node}"} if place.node else set()
+            needed_in[place.datacenter][self._kind.identify(row)] = self._kind.permissions(row) | for_node
+        identities: set[Hashable] = set()
+        error = None
+        for datacenter, needed in sorted(needed_in.items()):
+            query = replace(self.request, parameters={"dc": datacenter}) if datacenter else self.request
+            missing = await missing_permissions(self._requests, set().union(*needed.values()), query)
+            if missing:
+                identities |= {key for key, permissions in needed.items() if permissions & missing}
+                error = error or hidden_error(missing, datacenter)
+        return _Hidden(identities, error)
+
+    def _place(self, row: Row) -> _Place:
+        """Return the row's origin. A query of all datacenters appends `.DC` to the names of remote nodes."""
+        node = self._kind.node(row)
+        if not node or not self._datacenters:
+            return _Place("", node)
+        local, *linked = self._datacenters
+        name, _, suffix = node.rpartition(".")
+        return _Place(suffix, name) if name and suffix in linked else _Place(local, node)
 
     def _identities(self, rows: list[Row]) -> set[Hashable]:
         return set(map(self._kind.identify, rows))
@@ -277,12 +325,25 @@ class FollowedRows:
 
     def _release_lost(self, current: list[Row]) -> None:
         """Stop retaining the rows that the new cluster has, and all others once it has had time to get them."""
-        self._lost -= self._identities(current)
+        if not self._lost:
+            return
         now = self._requests.clock.now()
-        if current and self._refilling_since is None:
-            self._refilling_since = now
-        if self._refilling_since is not None and now - self._refilling_since >= self._kind.refill_s:
-            self._lost = set()
+        # Rows of another datacenter do not show that services are registering in the new cluster.
+        for row in filter(self._shows_refill, current):
+            self._refilling_since.setdefault(self._place(row).datacenter, now)
+        refilled = {
+            name for name, since in self._refilling_since.items() if now - since >= self._kind.refill_s
+        }
+        present = self._identities(current)
+        self._lost = {
+            key: datacenter
+            for key, datacenter in self._lost.items()
+            if key not in present and datacenter not in refilled
+        }
+
+    def _shows_refill(self, row: Row) -> bool:
+        """Return whether the row shows that a new cluster is getting data."""
+        return True
 
     def _lost_error(self, lost: list[Row], reply: Reply) -> ClusterReplaced | None:
         if not lost:

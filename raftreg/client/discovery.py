@@ -34,9 +34,10 @@ def _identify(row: Row) -> tuple[object, ...]:
 INSTANCES = RowKind(
     identify=_identify,
     name=lambda row: row["Service"]["ID"],
-    permissions=lambda row: {f"service:read:{row['Service']['Service']}", f"node:read:{row['Node']['Node']}"},
+    permissions=lambda row: {f"service:read:{row['Service']['Service']}"},
     refill_s=10.0,  # programs register again at their next heartbeat
     remedy="Register the service again, or restore a backup.",
+    node=lambda row: row["Node"]["Node"],
 )
 
 

@@ -1,9 +1,12 @@
 """Programs that follow another datacenter tell what is hidden, left out and deleted apart."""
 
+from dataclasses import replace
+
 import pytest
 
 from raftreg.cli.following import FollowedQuery
 from raftreg.client import AsyncClient
+from raftreg.client.discovery import INSTANCES
 from raftreg.client.failover import KnownNodes, RegistryRequest
 from raftreg.clock import SystemClock
 from tests.asynchronous import until
@@ -42,6 +45,58 @@ async def test_lookup_keeps_instances_when_its_policy_is_limited_to_the_local_da
             await change_policy(dc1, policy, Datacenters=["dc1"])
             await until(lambda: "ACLs hide" in error_of(client))
             assert 1 == len(await client.lookup("web", dc=dc))
+
+
+@pytest.mark.parametrize(
+    ("remaining", "lacking"),
+    [
+        ('node_prefix "" { policy = "read" }', 'service:read "web" in datacenter dc2'),
+        ('service_prefix "" { policy = "read" }', 'node:read "n1" in datacenter dc2'),
+    ],
+)
+async def test_lookup_in_all_datacenters_keeps_the_instances_that_one_of_them_hides(
+    tmp_path, remaining, lacking
+):
+    async with Sites(tmp_path) as sites:
+        dc2 = await sites.start("dc2")
+        await dc2.register("web", id="remote")
+        dc1 = await sites.start("dc1", {"dc2": dc2}, acl="deny")
+        await dc1.register("web", id="local", node="n1.dc1")
+        await dc1.until_copied(dc2)
+        token, policy = await dc1.create_token(CATALOG)
+        _, everywhere = await dc1.create_token(remaining)
+        policies = {"Policies": [{"ID": policy["ID"]}, {"ID": everywhere["ID"]}]}
+        assert (await dc1.put(f"/v1/acl/token/{token['AccessorID']}", policies, token=ROOT)).json
+        async with AsyncClient(dc1.address, token=token["SecretID"]) as client:
+            assert 2 == len(await client.lookup("web", dc="*"))
+            await change_policy(dc1, policy, Datacenters=["dc1"])
+            await until(lambda: lacking in error_of(client))
+            assert 2 == len(await client.lookup("web", dc="*"))
+            assert (await dc1.put("/v1/catalog/deregister", {"Node": "n1.dc1"}, token=ROOT)).json
+            instances = client._lookups.of("*")._watched["web"]
+            await until(lambda: ["remote"] == [one.id for one in instances.result(None)])
+            await change_policy(dc1, policy)
+            await until(lambda: client.health().ok)
+
+
+async def test_remote_instances_do_not_end_the_retention_of_a_replaced_local_cluster(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftreg.client.discovery.INSTANCES", replace(INSTANCES, refill_s=0.0))
+    async with Sites(tmp_path) as sites:
+        dc2 = await sites.start("dc2")
+        await dc2.register("web", id="remote")
+        previous = await sites.start("dc1", {"dc2": dc2})
+        await previous.register("web", id="local")
+        await previous.until_copied(dc2)
+        empty = await sites.start("dc1", {"dc2": dc2})
+        await empty.until_copied(dc2)
+        async with AsyncClient([previous.address, empty.address]) as client:
+            client._requests.nodes = KnownNodes(client._requests.urls, SystemClock(), in_given_order=True)
+            assert 2 == len(await client.lookup("web", dc="*"))
+            await previous.stop()
+            await until(lambda: "replaced by one that lacks local" in error_of(client))
+            await empty.register("web", id="new")
+            await until(lambda: client.health().ok)
+            assert {"new", "remote"} == {one.id for one in await client.lookup("web", dc="*")}
 
 
 async def test_lookup_in_all_datacenters_sees_a_deregistration_beside_a_hidden_instance(tmp_path):

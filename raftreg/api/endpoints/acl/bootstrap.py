@@ -132,13 +132,7 @@ def _has_permission(context: ApiContext, resource: str, access: str, name: str, 
         return registry.has_permission(resource, access, name, lookup_dc)
     if lookup_dc != ALL:
         return registry.has_permission(resource, access, name)
-    if resource != "node":
-        return any(registry.has_permission(resource, access, name, datacenter) for datacenter in ("", *links))
-    # A lookup in all datacenters appends their names to remote nodes, but rules apply to the real names.
-    real_name, _, suffix = name.rpartition(".")
-    if real_name and suffix in links:
-        return registry.has_permission(resource, access, real_name, suffix)
-    return registry.has_permission(resource, access, name)
+    return any(registry.has_permission(resource, access, name, datacenter) for datacenter in ("", *links))
 
 
 async def get_missing(context: ApiContext, request: Request) -> Response:
