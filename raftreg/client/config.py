@@ -12,6 +12,7 @@ from raftreg.client.cached_watch import CachedWatch
 from raftreg.client.disk_cache import DiskCache
 from raftreg.client.failover import RegistryRequest, Reply
 from raftreg.client.kv import KEYS, entry_of
+from raftreg.client.records import plain_text
 from raftreg.client.settings_model import SettingsModel, relative_key
 from raftreg.client.subscriptions import ChangeSubscription
 from raftreg.client.transport import Requests
@@ -63,6 +64,7 @@ class FollowedSettings(Generic[T]):
             raise TypeError(
                 f"`instance` must be an instance's ID, such as `me.id`, not {type(instance).__name__}"
             )
+        prefix = plain_text(prefix)
         self._settings = ValidSettings(prefix, model)
         self._watches = requests.watches
         self._instance = instance

@@ -14,7 +14,7 @@ from raftreg.client.errors import Unavailable
 from raftreg.client.failover import RegistryRequest, Try
 from raftreg.client.load_balancing import Calls, Picker, choose_instance
 from raftreg.client.loop_thread import on_loop
-from raftreg.client.records import Instances, ServiceInstance, instances_from_rows
+from raftreg.client.records import Instances, ServiceInstance, instances_from_rows, plain_text
 from raftreg.client.subscriptions import ChangeSubscription
 from raftreg.client.transport import Requests
 from raftreg.errors import Denied, RaftregError
@@ -95,7 +95,7 @@ class Lookups:
             return self
         remote = self._remote.get(dc)
         if remote is None:
-            created = Lookups(self._requests, self._disk_cache, self._timeout_s, dc)
+            created = Lookups(self._requests, self._disk_cache, self._timeout_s, plain_text(dc))
             remote = self._remote.setdefault(dc, created)  # Another thread may have been faster.
         return remote
 
@@ -181,6 +181,7 @@ class Lookups:
         return watched
 
     def _start(self, name: str) -> _WatchedService:
+        name = plain_text(name)
         if name not in self._watched:
             self._watched[name] = _WatchedService(self._requests, self._disk_cache, name, self._dc)
         watched = self._watched[name]

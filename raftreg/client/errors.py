@@ -133,6 +133,11 @@ class TooOld(ClientError):
     newest: int
 
     def __str__(self) -> str:
+        if self.oldest == self.newest:
+            return (
+                f"changes after index {self.since} may be missing, as after a restore, a replacement of the cluster "
+                "or a change of the token's permissions: read everything again"
+            )
         return (
             f"changes are remembered since index {self.oldest}, not since {self.since}: read everything again"
         )

@@ -19,9 +19,10 @@ from raftreg.client.blocking_queries import (
 )
 from raftreg.client.errors import TooOld, Unavailable
 from raftreg.client.failover import KnownNode, NodeFailure, RegistryRequest, Reply, Try
+from raftreg.client.records import plain_text
 from raftreg.client.supervision import WatchState
 from raftreg.client.transport import Requests
-from raftreg.errors import ConfigError, Refused
+from raftreg.errors import ConfigError, Denied, Refused
 
 log = logging.getLogger("raftreg.client")
 
@@ -88,7 +89,7 @@ class EventStream:
             except (Refused, ConfigError) as error:
                 if not self._has_connected:
                     raise
-                self.state.fail(error, grace_s=REJECTION_GRACE_S)
+                self.state.fail(_as_error_of_stream(error), grace_s=REJECTION_GRACE_S)
                 leave_node_after(requests, error)
                 await requests.watches.pause()
             await asyncio.sleep(_PAUSE_S * requests.clock.uniform(0.2, 1.0))
@@ -198,12 +199,19 @@ class EventStream:
 
     def _filter_values(self, parameter: str) -> list[str]:
         values: Any = self._filters.get(parameter) or ()
-        return [values] if isinstance(values, str) else list(values)
+        return [plain_text(value) for value in ([values] if isinstance(values, str) else values)]
 
 
 def _barrier() -> RegistryRequest:
     """Return a linearizable read that needs no permission. It succeeds only at a node that is up to date."""
     return RegistryRequest("GET", "/v1/session/info/00000000-0000-0000-0000-000000000000")
+
+
+def _as_error_of_stream(error: Refused | ConfigError) -> Refused | ConfigError:
+    """Name the stream in place of the probe that was denied, whose path would confuse the reader."""
+    if not isinstance(error, Denied):
+        return error
+    return Denied(error.missing, text=str(error).replace(_barrier().path, _PATH))
 
 
 async def _messages(response: aiohttp.ClientResponse) -> AsyncIterator[StreamMessage]:

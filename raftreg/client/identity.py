@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from raftreg.client.blocking_queries import responses
 from raftreg.client.failover import RegistryRequest, Reply
+from raftreg.client.records import plain_text
 from raftreg.client.supervision import ClusterReplaced, ClusterTracker, WatchState
 from raftreg.client.transport import Requests
 from raftreg.client.watch import WatchSupervisor
@@ -131,7 +132,7 @@ class MeshIdentity:
     """The certificate of one service, which watches keep current. Its methods send no requests."""
 
     def __init__(self, service: str) -> None:
-        self.service = check_name(service)
+        self.service = check_name(plain_text(service))
         self._leaf_pem = ""
         self._roots_pem = ""
         self._trust_domain = ""
@@ -157,7 +158,7 @@ class MeshIdentity:
                 f"{service!r} is not a lower-case DNS label. Use client_context() with check_hostname = False, "
                 "and compare peer_name after connecting."
             )
-        return self._context(ssl.PROTOCOL_TLS_CLIENT, service and dns_name(service))
+        return self._context(ssl.PROTOCOL_TLS_CLIENT, service and dns_name(plain_text(service)))
 
     def peer_name(self, connection: Any) -> str | None:
         """Return the service at the other end of a TLS socket, or of an asyncio transport or stream writer.

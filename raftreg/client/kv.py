@@ -14,7 +14,7 @@ from raftreg.client.blocking_queries import FollowedRows, Row, RowKind, response
 from raftreg.client.errors import Conflict, StaleRollback
 from raftreg.client.failover import RegistryRequest, error_text
 from raftreg.client.lock_keys import is_only_a_lock
-from raftreg.client.records import Entry, HistoryEntry, RolledBack
+from raftreg.client.records import Entry, HistoryEntry, RolledBack, plain_text
 from raftreg.client.transactions import Fence, KeyOperation, KeyTransaction, TxnResult
 from raftreg.client.transport import Requests
 from raftreg.errors import RaftregError, Refused
@@ -49,7 +49,8 @@ class AsyncKeyValues:
 
     async def list(self, prefix: str = "") -> tuple[Entry, ...]:
         """Return the entries under the prefix that the token may read, sorted by key."""
-        request = RegistryRequest("GET", f"/v1/kv/{_checked(prefix)}", {"recurse": True}, accept=(200, 404))
+        prefix = _checked(prefix)
+        request = RegistryRequest("GET", f"/v1/kv/{prefix}", {"recurse": True}, accept=(200, 404))
         reply = await self._requests.send(request, self._timeout_s)
         if reply.status == 404 and not self._has_reported_hidden_keys:
             # This is not an error, because the token may be meant to read only a part of the prefix.
@@ -229,7 +230,8 @@ class KeyUpdate:
 
 def follow_keys(requests: Requests, prefix: str) -> AsyncGenerator[tuple[Entry, ...]]:
     """Yield all entries whose key begins with the prefix, and again whenever one changes."""
-    request = RegistryRequest("GET", f"/v1/kv/{_checked(prefix)}", {"recurse": True}, accept=(200, 404))
+    prefix = _checked(prefix)
+    request = RegistryRequest("GET", f"/v1/kv/{prefix}", {"recurse": True}, accept=(200, 404))
     followed = FollowedRows(requests, request, KEYS, f"key:read:{prefix}")
     state = requests.watches.new_state(f'watch of the keys under "{prefix}"')
     last: list[Row] | None = None
@@ -251,11 +253,11 @@ def follow_keys(requests: Requests, prefix: str) -> AsyncGenerator[tuple[Entry, 
     return requests.watches.iterate(state, resume)
 
 
-def _checked(key: object) -> object:
+def _checked(key: str | bytes | bytearray | None) -> str:
     """Reject a key whose text in a URL is not what the caller means. That of a number or a UUID is."""
     if key is None or isinstance(key, bytes | bytearray):
         raise TypeError(f"a key must be a string, not {key!r}")
-    return key
+    return plain_text(key)
 
 
 def entry_of(row: dict[str, Any]) -> Entry:

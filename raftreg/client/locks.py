@@ -25,7 +25,7 @@ from raftreg.client.lock_keys import (
     too_large_to_lock,
 )
 from raftreg.client.lock_session import LockSession
-from raftreg.client.records import Entry
+from raftreg.client.records import Entry, plain_text
 from raftreg.client.supervision import WatchState
 from raftreg.client.transport import Requests
 from raftreg.errors import Denied, RaftregError, Refused
@@ -61,8 +61,7 @@ class Lock:
         self, requests: Requests, key: str, ttl_s: float, wait_s: float | None, timeout_s: float
     ) -> None:
         check_lock_arguments(key, ttl_s, wait_s)
-        # A member of `class Key(str, Enum)` would have its value in JSON, but its name in a URL.
-        self.key = str.__str__(key)
+        self.key = plain_text(key)
         self._requests = requests
         self._clock = requests.clock
         self._ttl_s = float(ttl_s)

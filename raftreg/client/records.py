@@ -4,9 +4,16 @@ import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, overload
+from typing import Any, TypeVar, overload
 
 from raftreg.errors import Refused
+
+T = TypeVar("T")
+
+
+def plain_text(name: T) -> T | str:
+    """Replace a member of `class Name(str, Enum)` with its value. JSON has that value, but an f-string has its name."""
+    return str.__str__(name) if isinstance(name, str) else name
 
 
 @dataclass(frozen=True, slots=True)

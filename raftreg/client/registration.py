@@ -19,6 +19,7 @@ from raftreg.client.discovery import Lookups
 from raftreg.client.errors import Unavailable, Unknown
 from raftreg.client.failover import RegistryRequest
 from raftreg.client.readiness import Readiness, ReadyFunction
+from raftreg.client.records import plain_text
 from raftreg.client.shutdown import stopping
 from raftreg.client.supervision import WatchState
 from raftreg.client.transport import Requests
@@ -67,6 +68,7 @@ class InstanceSpec:
             raise ValueError(f"`ttl` must be a positive number of seconds, not {self.ttl!r}")
         if self.ready is not None and not callable(self.ready):
             raise TypeError(f"`ready` must be a function, not {type(self.ready).__name__}")
+        object.__setattr__(self, "service", plain_text(self.service))
         # A string is a sequence too, but its letters are not what the caller means.
         is_one_tag = isinstance(self.tags, str) and self.tags != ""
         object.__setattr__(self, "tags", (self.tags,) if is_one_tag else tuple(self.tags))

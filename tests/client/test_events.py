@@ -8,6 +8,7 @@ import pytest
 
 from raftreg.client import AsyncClient, Refused, TooOld
 from raftreg.client.failover import KnownNodes
+from tests.asynchronous import until
 from tests.client.nodes import answering, nodes
 
 HEAD = b"HTTP/1.1 200 OK\r\nServer: raftreg\r\nContent-Type: text/event-stream\r\nConnection: close\r\n\r\n"
@@ -73,9 +74,31 @@ def test_expired_position_raises_with_the_resume_index():
 
 
 def test_position_beyond_the_newest_index_is_from_another_cluster():
-    with pytest.raises(TooOld) as caught:
+    with pytest.raises(TooOld, match="changes after index 101 may be missing") as caught:
         read(1, answering(200), since=101)
     assert 100 == caught.value.newest
+
+
+@pytest.mark.slow
+async def test_warning_about_a_rejected_token_names_the_stream(short_waits, caplog):
+    is_rejected = False
+
+    async def rejects_after_one_change(seen):
+        nonlocal is_rejected
+        if is_rejected:
+            return await answering(403, "ACL not found")(seen)
+        is_rejected = True
+        return HEAD + message(7, "a")
+
+    async with nodes(rejects_after_one_change) as found, AsyncClient(found.urls) as registry:
+        changes = registry.events()
+        await anext(changes)
+        waiting = asyncio.ensure_future(anext(changes))
+        await until(lambda: "ACL not found" in caplog.text)
+        waiting.cancel()
+        await asyncio.wait([waiting])
+        await changes.aclose()
+    assert "GET /v1/raftreg/events" in caplog.text
 
 
 @pytest.mark.slow

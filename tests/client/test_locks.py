@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -353,6 +354,17 @@ async def test_a_task_cannot_block_its_loop_to_wait_for_another_task(node):
         with pytest.raises(RuntimeError, match="not reentrant"):
             await asyncio.create_task(enter(manager))
         manager.__exit__(None, None, None)
+
+
+def test_a_member_of_a_string_enum_stands_for_its_value_as_a_key_and_as_a_service(node):
+    names = Enum("Name", {"KEY": "enum/key", "SERVICE": "enum-service"}, type=str)
+    with Client(node.address) as registry, socket.create_server(("127.0.0.1", 0)) as listener:
+        registry.kv.put(names.KEY, "value")
+        assert b"value" == registry.kv.get("enum/key").value
+        assert ["enum/key"] == [entry.key for entry in registry.kv.list(names.KEY)]
+        with registry.registered(names.SERVICE, port=listener.getsockname()[1], drain=0) as me:
+            assert me.id.startswith("enum-service-")
+            assert [me.id] == [one.id for one in registry.lookup(names.SERVICE)]
 
 
 def test_a_member_of_a_string_enum_locks_its_value(node):

@@ -14,7 +14,7 @@ from raftreg.client.errors import InvalidSettings
 from raftreg.client.failover import RegistryRequest
 from raftreg.client.kv import entry_of
 from raftreg.client.loop_thread import shared_loop_thread
-from raftreg.client.records import Entry
+from raftreg.client.records import Entry, plain_text
 from raftreg.client.settings_model import SettingsField, SettingsModel, contains_secret, relative_key
 from raftreg.client.settings_values import untyped
 from raftreg.client.sync import Client
@@ -85,6 +85,7 @@ def _insert(values: dict[str, Any], fields: Sequence[SettingsField], value: Any,
 
 async def _read(registry: AsyncClient, prefix: str) -> list[Entry]:
     """Like `kv.list`, but raise Denied if ACLs hide the prefix."""
+    prefix = plain_text(prefix)
     request = RegistryRequest("GET", f"/v1/kv/{prefix}", {"recurse": True}, accept=(200, 404))
     reply = await registry._requests.send(request, registry._timeout_s)
     rows = reply.json() if reply.status == 200 else []
