@@ -11,7 +11,8 @@ def _runs_on_member(host: Host, service: Service) -> bool:
     """Return whether an instance belongs to the machine of its member."""
     if not service.address:
         return True
-    return is_at_address_of(host, service) or (_has_local_check(host, service) and has_own_machine(host))
+    refers_to_localhost = is_loopback(service.address) or _has_local_check(host, service)
+    return is_at_address_of(host, service) or (refers_to_localhost and has_own_machine(host))
 
 
 def is_at_address_of(host: Host, service: Service) -> bool:
