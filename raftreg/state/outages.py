@@ -80,9 +80,15 @@ def is_first_pass_in_outage(catalog: Catalog, check: Check, status: str) -> bool
 
 
 def lacks_pass_in_outage(catalog: Catalog, check: Check) -> bool:
-    """Return whether the member that stores a check with a TTL or probe is down, and no pass was recorded since."""
-    outage = outage_of(catalog, check.node) if is_monitored(check) else None
-    return outage is not None and mark_of(check, PASSED_AT) < outage.index
+    """Return whether the member of a check with a TTL or probe is down, and no pass was recorded since.
+
+    A moved check has two members: the one that stores it, and the one that it was registered through.
+    """
+    host = catalog.host(check.node)
+    if host is None or not is_monitored(check):
+        return False
+    outages = outages_of(catalog, (check.node, registration_node(host, check.service_id)))
+    return any(mark_of(check, PASSED_AT) < outage.index for outage in outages.values())
 
 
 def _is_cut_off(catalog: Catalog, check: Check) -> bool:

@@ -10,9 +10,10 @@ from raftreg.duties.messages import Heartbeat
 from raftreg.errors import NoLeader
 from raftreg.model import SERF_HEALTH, Check, Node, Probe, Service
 from raftreg.registry import rollout_fetches
-from raftreg.state.commands import AbsenceSet, CheckUpdate, Deregister, LevelRaise, Register
+from raftreg.state.commands import AbsenceSet, CheckUpdate, Deregister, LevelRaise, Move, Register
 from raftreg.state.configuration.rollout_targets import TargetFetch
 from raftreg.state.configuration.rollouts import KeyChange, Rollout, RolloutEnd, RolloutFetch, RolloutStart
+from raftreg.state.outages import TTL_EXPIRED
 from raftreg.versions import HEALTH_ONLY_ROLLOUTS, OUTAGE_EVIDENCE, ROLLOUT_EVIDENCE
 from tests.asynchronous import async_test
 from tests.configuration.center import run
@@ -218,6 +219,26 @@ async def test_heartbeats_through_other_members_let_the_step_pass(center, *, mon
     await checks.on_heartbeat("b", Heartbeat("c", "w2", "passing", "").payload())
     await leader.after(11)
     assert "promoted" == (await state_of(center, rollout))[0]
+
+
+@pytest.mark.parametrize(("has_failed_over", "expected"), [(True, "aborted"), (False, "running")])
+@async_test(run)
+async def test_a_moved_instance_that_falls_silent_aborts(center, *, has_failed_over, expected, monkeypatch):
+    """Without a heartbeat through another member, the client may be healthy and know only the lost one."""
+    await prepare(center)
+    await write(center, LevelRaise(OUTAGE_EVIDENCE))
+    check = Check("c", "w2", "w2", "passing", service_id="w2", probe=Probe("ttl", ttl_s=600))
+    for command in (Register("c", checks=(check,)), AbsenceSet("c", True), Move("c", "b", ("w2",))):
+        await write(center, command)
+    rollout = await start(center, Steps=[10], Wait="10s")
+    leader = Leader(center, "a", monkeypatch)
+    if has_failed_over:
+        checks = CheckDuty(center.contexts["a"].registry, lambda: None)
+        await checks.on_heartbeat("b", Heartbeat("b", "w2", "passing", "").payload())
+    index = center.state.catalog.host("b").checks["w2"].modify_index
+    await write(center, CheckUpdate("b", "w2", "critical", TTL_EXPIRED, expected_modify_index=index))
+    await leader.after(100)
+    assert (expected, ["w2"]) == await state_of(center, rollout)
 
 
 @async_test(run)
