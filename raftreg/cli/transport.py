@@ -332,8 +332,10 @@ def explain(error: Exception, address: Address, *, is_default: bool) -> str:
     if isinstance(error, ssl.SSLError):
         return f"TLS connection to {where} failed. {why_refused(error)}"
     if isinstance(address, HttpsAddress) and isinstance(error, ConnectionError):
-        return f"{where} closed the connection; does it require a valid client certificate?"
-    return f"no valid response from {where}: {str(error) or 'connection closed'}; is it an HTTP port?"
+        return f"{where} closed the connection; check whether it requires a valid client certificate"
+    return (
+        f"no valid response from {where}: {str(error) or 'connection closed'}; check that it is an HTTP port"
+    )
 
 
 class _Headers(Mapping[str, str]):

@@ -11,7 +11,8 @@ import pytest
 
 from raftreg.cli.events import run_at_bursts
 from raftreg.cli.lock import SessionLock
-from raftreg.cli.transport import Client
+from raftreg.cli.outages import CommandWatchState
+from raftreg.cli.transport import Client, Unreachable, explain
 from raftreg.client.environment import parse_node
 from raftreg.testing import ThrowAwayCluster
 from tests.cli.receiver import Receiver
@@ -214,3 +215,12 @@ def test_events_runs_a_command_again_that_could_not_be_started(monkeypatch, caps
     wait_until("the second attempt", lambda: len(inputs) == 2, 10)
     assert inputs[0] == inputs[1]
     assert "Cannot allocate memory" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("node", ["http://192.0.2.1:8500", "https://192.0.2.1:8501"])
+def test_a_closed_connection_is_reported_in_whole_sentences(node, capsys):
+    cause = explain(ConnectionResetError(), parse_node(node), is_default=False)
+    CommandWatchState("lock").fail(Unreachable(cause))
+    warning = capsys.readouterr().err
+    assert f"{cause}. If this lasts" in warning
+    assert "?." not in warning
