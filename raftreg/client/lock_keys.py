@@ -35,6 +35,11 @@ def is_mistakable_for_a_lock(entry: Entry) -> bool:
     return is_only_a_lock(entry) and entry.value not in (b"", _holder_name())
 
 
+def names_this_process(entry: Entry) -> bool:
+    """Return whether a key is only a lock, and this process has written it."""
+    return is_only_a_lock(entry) and entry.value == _holder_name()
+
+
 def _holder_name() -> bytes:
     return f"{_HOST_NAME} {os.getpid()}".encode()
 

@@ -20,6 +20,7 @@ from raftreg.client.lock_keys import (
     acquire_operations,
     is_mistakable_for_a_lock,
     is_only_a_lock,
+    names_this_process,
     release_operations,
     semaphore_conflict,
     too_large_to_lock,
@@ -271,6 +272,9 @@ class Lock:
 
     async def _abandon(self) -> None:
         """Finish the release after the synchronous client was interrupted while it entered or left the block."""
+        # An interruption that comes while the caller submits the acquisition leaves it running.
+        if self._task is not None and self._task.cancel():
+            await asyncio.wait([self._task])
         if self._token is not None:
             await self._exit(_RELEASE_S)
         # A cancelled task holds the mutex until it has released the lock.
@@ -292,21 +296,37 @@ class Lock:
 
     async def _release(self, session_id: str, timeout_s: float) -> None:
         """Remove the key if it is only a lock. Then destroy the session, which releases any other key."""
+        was_absent = False
         try:
             # A key that may not be removed is harmless, and the session must end anyway.
             with suppress(Refused):
                 entry = await self._read(timeout_s)
+                was_absent = entry.modify_index == 0
                 is_own = entry.session == session_id
                 if is_own and is_mistakable_for_a_lock(entry):
                     body = json.dumps(release_operations(entry)).encode()
                     await self._requests.send(RegistryRequest("PUT", "/v1/txn", body=body), timeout_s)
                 elif is_own and is_only_a_lock(entry):
-                    delete = RegistryRequest("DELETE", f"/v1/kv/{self.key}", {"cas": entry.modify_index})
-                    await self._requests.send(delete, timeout_s)
+                    await self._delete(entry, timeout_s)
             await self._requests.send(RegistryRequest("PUT", f"/v1/session/destroy/{session_id}"), timeout_s)
         except RaftregError as error:
             level = logging.WARNING if self._state.health().ok else logging.DEBUG  # one warning per outage
             log.log(level, "The lock %r cannot be released, so it expires with its TTL: %s", self.key, error)
+            return
+        if was_absent:
+            await self._remove_late_key(timeout_s)
+
+    async def _remove_late_key(self, timeout_s: float) -> None:
+        """Remove the key if a cancelled attempt created it just before its session ended."""
+        with suppress(RaftregError):  # The lock is free either way.
+            entry = await self._read(timeout_s)
+            if entry.session is None and names_this_process(entry):
+                await self._delete(entry, timeout_s)
+
+    async def _delete(self, entry: Entry, timeout_s: float) -> None:
+        """Delete the key, unless it has changed since `entry` was read."""
+        request = RegistryRequest("DELETE", f"/v1/kv/{self.key}", {"cas": entry.modify_index})
+        await self._requests.send(request, timeout_s)
 
 
 def reentry_error(key: str) -> RuntimeError:

@@ -16,6 +16,7 @@ import pytest
 
 from raftreg.client import AsyncClient, Busy, Client, LockLost, Unavailable
 from raftreg.client.lock_keys import LOCK_FLAG, SEMAPHORE_FLAG
+from raftreg.client.loop_thread import LoopThread
 from raftreg.errors import Refused
 from tests.e2e.cluster import request, wait_until
 
@@ -342,6 +343,39 @@ def test_only_the_request_that_lost_the_lock_fails_when_the_next_one_ends_first(
         assert registry.kv.get("lock/overtaken") is None
         with pytest.raises(LockLost):
             Context().run(next, slow, None)
+
+
+def test_an_interruption_while_the_acquisition_is_submitted_ends_the_wait(node, monkeypatch):
+    """Ctrl-C and Celery's time limits raise their exception between any two statements."""
+
+    def submit_and_interrupt(self, coroutine):
+        monkeypatch.undo()
+        self.submit(coroutine)
+        raise InterruptedError
+
+    with ThreadPoolExecutor(1) as pool, Client(node.address) as registry, registry.lock("lock/interrupted"):
+        monkeypatch.setattr(LoopThread, "submit", submit_and_interrupt)
+        entering = pool.submit(registry.lock("lock/interrupted", wait=4).__enter__)
+        assert isinstance(entering.exception(timeout=3), InterruptedError)
+
+
+async def test_an_attempt_that_is_applied_after_its_cancellation_leaves_no_key(node, monkeypatch):
+    async with AsyncClient(node.address) as registry:
+        send = registry._requests.send
+        delayed = []
+
+        async def send_transaction_late(request, timeout_s):
+            if request.path == "/v1/txn":
+                delayed.append(request)
+                raise asyncio.CancelledError
+            if request.path.startswith("/v1/session/destroy/"):
+                assert 200 == (await send(delayed.pop(), timeout_s)).status
+            return await send(request, timeout_s)
+
+        monkeypatch.setattr(registry._requests, "send", send_transaction_late)
+        with pytest.raises(asyncio.CancelledError):
+            await registry.lock("lock/delayed-attempt").__aenter__()
+        assert await registry.kv.get("lock/delayed-attempt") is None
 
 
 async def test_a_task_cannot_block_its_loop_to_wait_for_another_task(node):
