@@ -89,10 +89,7 @@ def status(as_json: bool, http_addr: str | None) -> None:
         {"Name": node["Name"], "Role": "stranger", "State": "waiting"} for node in own.get("Strangers", ())
     ]
     node_rows = [{name: node.get(name) for name in _COLUMNS.values()} for node in (*nodes, *waiting)]
-    # Only the leader advises on a member that is down.
-    leader = next((row.view for row in rows if row.view and row.name == own["Leader"]), {})
-    down = [note["Text"] for note in leader.get("Notes", ()) if note["ID"] == "failed"]
-    notes = list(dict.fromkeys([*own.get("Advice", ()), *down, *own.get("Warnings", ())]))
+    notes = _notes(own, rows)
     # 403: the token lacks operator:read. 404: an older release. 500: no leader to authorize the request.
     response = client.call("GET", "/v1/raftreg/datacenters", {"stale": True}, accept=(200, 403, 404, 500))
     links = response.rows() if response.status == 200 else []
@@ -105,6 +102,22 @@ def status(as_json: bool, http_addr: str | None) -> None:
         _print(own, node_rows, notes)
         _print_links(links)
     _check_quorum(own, rows)
+
+
+def _notes(own: dict[str, Any], rows: list[_Row]) -> list[str]:
+    """Return the queried node's advice and warnings, and the advice that only another node can give."""
+    # Only a node itself knows that its release is too old.
+    too_old = {row.name: row.view["TooOld"] for row in rows if row.view and row.view.get("TooOld")}
+    upgrades = [f"{name}: {text}" for name, text in too_old.items() if name != own["Node"]]
+    # Only the leader advises on a member that is down.
+    leader = next((row.view for row in rows if row.view and row.name == own["Leader"]), {})
+    down = {
+        note["Values"]["Name"]: note["Text"] for note in leader.get("Notes", ()) if note["ID"] == "failed"
+    }
+    # A node that is too old looks down to the leader, but a restart or a replacement would not help.
+    misleading = {text for name, text in down.items() if name in too_old}
+    notes = [*own.get("Advice", ()), *upgrades, *down.values(), *own.get("Warnings", ())]
+    return [note for note in dict.fromkeys(notes) if note not in misleading]
 
 
 def _print(own: dict[str, Any], nodes: list[dict[str, Any]], notes: list[str]) -> None:

@@ -11,6 +11,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from raftreg.api.dispatch import body_limit
+from raftreg.cli import cluster as cluster_commands
 from raftreg.cli.root import raftreg
 from raftreg.consensus import MemberChange
 from raftreg.consensus.cluster.identity import read_identity, write_identity
@@ -335,6 +336,27 @@ def test_status_warns_of_an_even_number_of_voters(served: Served) -> None:
         "note: The cluster has 4 voters, which tolerate no more failures than 3."
         in served.invoke("status").stdout
     )
+
+
+def test_status_advises_an_upgrade_for_a_member_that_is_too_old(
+    served: Served, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The leader rejects that member and takes it for down. Only the member's own status has the reason."""
+    served.cluster.elect("b")
+    served.cluster.members["c.1"] = peer("c", silent_s=40)
+    assert "note: c is down. Restart it" in served.invoke("status").stdout
+
+    reason = "b rejected this node: the cluster is at feature level 11: upgrade raftreg on c"
+    fetch_row = cluster_commands._fetch_row
+
+    def fetch_row_with_old_c(member, own, client):
+        row = fetch_row(member, own, client)
+        return replace(row, view=own | {"TooOld": reason}) if row.name == "c" else row
+
+    monkeypatch.setattr(cluster_commands, "_fetch_row", fetch_row_with_old_c)
+    output = served.invoke("status").stdout
+    assert f"note: c: {reason}" in output
+    assert "c is down" not in output
 
 
 def test_no_leader_error_points_to_status(served: Served) -> None:
