@@ -490,6 +490,7 @@ class CommandClient:
         self._token = token
         self._tls = tls
         self._has_warned = self._is_outdated = False
+        self._left_out = ""  # the datacenters that the previous lookup in all of them lacked
         self._has_reported_wait = False  # since the last response of a node with a leader
         self._addresses = addresses
         self._is_default = is_default
@@ -569,6 +570,7 @@ class CommandClient:
             self._warn_if_filtered(response)
             if self.datacenter and path.startswith(("/v1/catalog/", "/v1/health/")):
                 self._warn_if_outdated(response)
+                self._warn_if_incomplete(response)
         return response
 
     def get(self, path: str, parameters: Mapping[str, object] | None = None) -> CommandResponse:
@@ -674,6 +676,15 @@ class CommandClient:
                 f"the result comes from a copy of {self.datacenter} that is {age_s} s old; `raftreg status` shows why"
             )
         self._is_outdated = is_down or age_s >= _OUTDATED_S
+
+    def _warn_if_incomplete(self, response: CommandResponse) -> None:
+        """Warn once per outage that a lookup in all datacenters lacks some of them."""
+        left_out = response.headers.get("x-raftreg-left-out", "")
+        if left_out and left_out != self._left_out:
+            output.warn(
+                f"the result leaves out {left_out}, from which the node gets no updates; `raftreg status` shows why"
+            )
+        self._left_out = left_out
 
     def _warn_if_filtered(self, response: CommandResponse) -> None:
         """Warn once if ACLs filtered a response, because an empty list looks like an empty registry."""

@@ -90,6 +90,21 @@ async def test_the_command_line_reports_an_old_copy(tmp_path, monkeypatch):
             assert result.stderr.count("comes from a copy of dc2 that is") == 1
 
 
+async def test_the_command_line_names_a_datacenter_that_a_search_of_all_lacks(tmp_path, monkeypatch):
+    quick_links(monkeypatch)
+    async with Sites(tmp_path) as sites:
+        dc1, dc2, wire = await wired(sites)
+        await dc1.register("web", address="10.1.0.1")
+        await dc1.until_copied(dc2)
+        assert (await run(dc1, "services", "find", "web", "--dc", "*")).stderr == ""
+        wire.drop()
+        await until(lambda: not dc1.datacenters.links["dc2"].is_up)
+        for words in (("services", "find", "web"), ("services",)):
+            result = await run(dc1, *words, "--dc", "*")
+            assert (result.exit_code, "web" in result.stdout) == (0, True)
+            assert result.stderr.count("the result leaves out dc2") == 1
+
+
 async def test_a_copy_ignores_near_and_rejects_merging_only_for_proxies(tmp_path):
     async with Sites(tmp_path) as sites:
         dc1, dc2 = await pair(sites)
