@@ -250,7 +250,9 @@ class ServiceProcess:
                 os.kill(self._pid, number)
 
 
-# --- Registration, which is repeated if the instance disappears
+# --- Registration, which is repeated if the catalog loses or changes the instance
+
+_MISSING: Final = "it was missing from the catalog"
 
 
 class Registration:
@@ -304,9 +306,12 @@ class Registration:
 
     def _report(self, seen: LocalProbeResult) -> None:
         instance = self.instance
-        if self._is_registered and self._update(seen) and not self._lacks_sidecar():
-            return
-        again = " again, because it was missing from the catalog" if self._is_registered else ""
+        again = ""
+        if self._is_registered:
+            problem = self._catalog_problem() if self._update(seen) else _MISSING
+            if not problem:
+                return
+            again = f" again, because {problem}"
         self._is_registered = False
         if not seen.answers:
             return
@@ -322,12 +327,27 @@ class Registration:
             self.instance.life_check, "passing", f"renewed within {TTL_S:g} s"
         )
 
-    def _lacks_sidecar(self) -> bool:
-        """Return whether the sidecar was deregistered, after which the instance gets no calls."""
-        if not self.instance.sidecar_port:
-            return False
-        path = f"/v1/agent/service/{self.instance.id}{SIDECAR_ENDING}"
-        return self._client.call("GET", path, accept=(200, 404)).status == 404
+    def _catalog_problem(self) -> str:
+        """Return how the catalog differs from the instance and its sidecar, or "".
+
+        A restored backup can hold the records of an earlier run. Their checks have the same IDs, so renewals would
+        keep them passing, even with a port on which nothing listens any more.
+        """
+        one = self.instance
+        fields = {"Address": one.address, "Port": one.port, "Tags": list(one.tags), "Meta": one.meta}
+        expected: dict[str, Mapping[str, object]] = {one.id: fields}
+        if one.sidecar_port:
+            expected[f"{one.id}{SIDECAR_ENDING}"] = {"Port": one.sidecar_port}
+        for service_id, values in expected.items():
+            response = self._client.call("GET", f"/v1/agent/service/{service_id}", accept=(200, 404))
+            if response.status == 404:
+                return _MISSING
+            record = response.table()
+            for name, value in values.items():
+                # Tags and Meta may be null or empty.
+                if (record.get(name) or None) != (value or None):
+                    return f"the catalog had another value for {name} of {service_id}"
+        return ""
 
     def _renew(self, check_id: str, status: Status, output: str) -> bool:
         path = f"/v1/agent/check/update/{check_id}"

@@ -5,11 +5,15 @@ import signal
 import socket
 import sys
 import time
+from dataclasses import replace
 
 import pytest
 
-from raftreg.cli.run import Instance
+from raftreg.cli.run import Instance, LocalProbeResult, Registration
+from raftreg.cli.transport import Client
+from raftreg.client.environment import parse_node
 from tests.deploy.running import Running
+from tests.dev_node import DevNode
 from tests.e2e.cluster import Cluster, request, wait_until
 from tests.processes import is_running, script_with_child, started_child
 
@@ -123,6 +127,35 @@ def test_instance_missing_from_the_registry_is_registered_again(tmp_path, nodes)
         wait_until("the instance is back", lambda: found(nodes[0], "forgotten") or None)
         wait_until("its line", lambda: len(running.said()) == 2)
     assert running.said()[1].endswith("again, because it was missing from the catalog")
+
+
+@pytest.mark.parametrize(
+    ("change", "is_sidecar"),
+    [
+        ({"sidecar_port": 21001}, True),
+        ({"port": 81}, False),
+        ({"address": "192.0.2.8"}, False),
+        ({"tags": ("v2",)}, False),
+        ({"meta": {"version": "2"}}, False),
+    ],
+)
+def test_restored_record_of_an_earlier_run_is_replaced(capsys, change, is_sidecar):
+    earlier = Instance("web", "web-1", "192.0.2.7", 80, ("b", "a", "a"), sidecar_port=21000)
+    passing = LocalProbeResult("passing", "")
+    with DevNode() as node:
+        client = Client(parse_node(node.address))
+        path = "/v1/agent/service/web-1" + ("-sidecar-proxy" if is_sidecar else "")
+        Registration(client, earlier).report(passing)
+        backup = client.get("/v1/snapshot").body
+        registration = Registration(client, replace(earlier, **change))
+        registration.report(passing)
+        current = client.get(path).json()
+        client.call("PUT", "/v1/snapshot", body=backup)
+        assert current != client.get(path).json()
+        registration.report(passing)
+        assert current == client.get(path).json()
+        registration.report(passing)
+    assert 1 == capsys.readouterr().err.count(" again, because")
 
 
 def test_unhealthy_instance_is_registered_with_the_reason(tmp_path, nodes):
