@@ -29,19 +29,20 @@ _RECONNECT_S: Final = 15.0
 
 
 class _Condition:
-    """Logs one line when a problem begins, and one when it ends."""
+    """Logs one line when a problem begins or gets another kind of cause, and one when it ends."""
 
     def __init__(self, warning: str, recovery: str) -> None:
         self._warning = warning
         self._recovery = recovery
-        self._is_active = False
+        self._reported_kinds: set[str] = set()
 
-    def update(self, cause: str) -> None:
-        if cause and not self._is_active:
+    def update(self, cause: str, kind: str = "") -> None:
+        if cause and kind not in self._reported_kinds:
+            self._reported_kinds.add(kind)
             output.warn(f"{self._warning}: {cause}")
-        elif self._is_active and not cause:
+        elif self._reported_kinds and not cause:
+            self._reported_kinds.clear()
             output.warn(self._recovery)
-        self._is_active = bool(cause)
 
 
 class SidecarSupervisor:
@@ -130,6 +131,7 @@ class SidecarSupervisor:
     def _check_updates(self) -> str:
         """Log whether Envoy gets updates. Return a problem if it may be missing a deny, else ""."""
         cause = ""
+        is_forbidden = False
         may_miss_a_deny = False
         if self._monitor.is_stalled:
             self._diagnose()
@@ -137,14 +139,15 @@ class SidecarSupervisor:
                 self._failure or "the nodes respond, but not to Envoy; check --xds and the TLS options"
             )
             is_cut_off = self._clock.now() > self._nodes_respond_since + _RECONNECT_S
-            may_miss_a_deny = is_cut_off or isinstance(self._failure, Forbidden)
+            is_forbidden = isinstance(self._failure, Forbidden)
+            may_miss_a_deny = is_cut_off or is_forbidden
         else:
             self._nodes_respond_since = math.inf
             if rejected := self._monitor.rejected:
                 subjects = " and ".join(SUBSCRIPTIONS[prefix] for prefix in rejected)
                 cause = f"Envoy cannot apply the {subjects}; run `raftreg doctor`, or upgrade Envoy"
                 may_miss_a_deny = any(prefix in INBOUND_SUBSCRIPTIONS for prefix in rejected)
-        self._updates.update(cause)
+        self._updates.update(cause, "rejection" if is_forbidden else "outage")
         return f"Envoy gets no updates: {cause}" if may_miss_a_deny else ""
 
     def _diagnose(self) -> None:

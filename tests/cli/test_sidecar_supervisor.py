@@ -97,6 +97,18 @@ def test_a_rejected_sidecar_is_unhealthy_until_it_gets_updates(envoy):
     assert "" == envoy.run(1, SUCCESS)
 
 
+def test_a_rejection_that_follows_an_outage_is_logged_too(envoy, capsys):
+    for _ in range(2):
+        envoy.failure = Unreachable("no node responds")
+        envoy.run(20, FAILURE)
+        envoy.failure = Forbidden("run `raftreg mesh enable`")
+        envoy.run(20, FAILURE)
+    assert [
+        "raftreg: The sidecar of db gets no updates: no node responds",
+        "raftreg: The sidecar of db gets no updates: run `raftreg mesh enable`",
+    ] == capsys.readouterr().err.splitlines()
+
+
 def test_a_sidecar_that_alone_reaches_no_node_is_unhealthy(envoy):
     envoy.values["control_plane.connected_state"] = 0
     assert "check --xds" in envoy.run(30)
