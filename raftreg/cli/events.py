@@ -21,7 +21,7 @@ from raftreg.cli.environment import client_for
 from raftreg.cli.lock import LockTaken, SessionLock
 from raftreg.cli.options import http_address
 from raftreg.cli.outages import CommandWatchState
-from raftreg.cli.transport import Client, CommandFailed, Forbidden
+from raftreg.cli.transport import Client, CommandFailed, CommandResponse, Forbidden
 from raftreg.clock import SystemClock
 from raftreg.errors import ConfigError
 
@@ -135,11 +135,12 @@ class Feed:
         self._has_changes = False
         self.is_waiting = False  # for the lock
         self.has_stood_by = False  # while another sender had the lock
-        self.state = CommandWatchState(f"feed {name}")
+        self.had_position = False  # seen while standing by
+        self.state = CommandWatchState(f"feed {name}")  # The lock reports to it, and ends its outages.
 
     def take(self) -> tuple[int | None, int]:
         """Wait for the feed's lock. Return the stored position (None for a new feed) and the current index."""
-        held = SessionLock(self._client, f"{FEEDS}{self.name}/.lock", _TTL_S, _RENEWAL_S)
+        held = SessionLock(self._client, f"{FEEDS}{self.name}/.lock", _TTL_S, _RENEWAL_S, self.state)
         # No lock delay: overlapping senders may duplicate events, but never reorder them.
         held.create(f"raftreg events --name {self.name}", f"{_TTL_S:g}s", lock_delay="0s")
         self._held = held
@@ -151,15 +152,18 @@ class Feed:
             except LockTaken as taken:
                 self._end_if_silent(taken.holder)
                 self.has_stood_by = True
-                self.state.confirm()
+                self.had_position = self.had_position or self._read_position().status == 200
         self.is_waiting = False
-        response = self._client.call("GET", self._path, {"raw": True}, accept=(200, 404))
+        response = self._read_position()
         if response.status == 404:
             return None, held.token
         if not response.body.isdigit():
             raise ConfigError(f"the key {FEEDS}{self.name}/position is not a number: delete it to start over")
         self._position = self._saved_position = int(response.body)
         return self._saved_position, held.token
+
+    def _read_position(self) -> CommandResponse:
+        return self._client.call("GET", self._path, {"raw": True}, accept=(200, 404))
 
     def _end_if_silent(self, holder: str) -> None:
         """Destroy the lock holder's session if it has stopped renewing. If it is alive, some events are duplicated."""
@@ -216,10 +220,10 @@ def post(
         feed.is_waiting = False
         try:
             position, now = feed.take()
-            feed.state.confirm()
             first = position if position is not None else since if since is not None else now
             # Either the position vanished with its cluster, or it was restored from one with higher indexes.
-            has_gap = (has_begun and position is None) or first > now
+            has_lost_position = position is None and (has_begun or feed.had_position)
+            has_gap = has_lost_position or first > now
             if has_gap:
                 first = now
             output.say(f"{name}: sending changes after index {first} to {webhook.name}")

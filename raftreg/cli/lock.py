@@ -132,8 +132,18 @@ class LockTaken(CommandFailed):
 class SessionLock:
     """A lock held through a session that is renewed in the background."""
 
-    def __init__(self, client: Client, key: str, ttl_s: float, renewal_s: float | None = None) -> None:
-        """`renewal_s` is the session renewal interval, by default a fraction of the TTL."""
+    def __init__(
+        self,
+        client: Client,
+        key: str,
+        ttl_s: float,
+        renewal_s: float | None = None,
+        state: CommandWatchState | None = None,
+    ) -> None:
+        """`renewal_s` is the session renewal interval, by default a fraction of the TTL.
+
+        Outages are reported to `state`. A caller that replaces a lost lock passes it, so that an outage gets its end.
+        """
         self._client = client
         self._key = key
         self._ttl_s = ttl_s
@@ -143,7 +153,7 @@ class SessionLock:
         self._why_lost = ""
         # When the last successful renewal was sent, and when a node last showed the key as held.
         self._renewed_at = self._seen_at = inf
-        self._state = CommandWatchState(f'lock "{key}"')
+        self._state = state or CommandWatchState(f'lock "{key}"')
         # The steps that failed last time. Renewals and reads run in different threads, and share one outage.
         self._failing: set[str] = set()
         self._reporting = threading.Lock()
@@ -236,9 +246,17 @@ class SessionLock:
             value = "" if entry is None else f", held by session {holder or 'of an earlier holder'}"
             raise LockTaken(f'timed out waiting for the lock "{self._key}"{value}', holder)
         if entry is not None and "Session" in entry:
-            self._entry(index=index, wait_s=left_s)
+            # A blocking query is not hedged, so a frozen node would hold it for the client's whole timeout.
+            call_with_timeout(left_s + POLL_S, partial(self._wait_for_change, index, left_s))
         else:
             self._ended.wait(min(POLL_S, left_s))
+
+    def _wait_for_change(self, index: int, wait_s: float) -> None:
+        """Wait until the key may have changed. If a failure lasts, the next read of the key reports it."""
+        try:
+            self._entry(index=index, wait_s=wait_s)
+        except CommandFailed:
+            self._ended.wait(min(POLL_S, wait_s))
 
     def _try(self) -> tuple[dict[str, Any] | None, int]:
         """Acquire the key if it is free. Return its resulting entry and index."""
@@ -375,7 +393,7 @@ class SessionLock:
                 self._state.fail(failure)
                 return
             self._failing.discard(step)
-            if not self._failing and not self.is_lost:
+            if self._has_read_key and not self._failing and not self.is_lost:
                 self._state.confirm()
 
 

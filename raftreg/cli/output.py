@@ -5,7 +5,7 @@ import sys
 import threading
 import unicodedata
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import click
 
@@ -64,8 +64,12 @@ def say(text: str) -> None:
 
 
 def warn(text: str) -> None:
-    """Print a warning or an error on standard error."""
-    click.echo(f"raftreg: {plain(text)}", err=True)
+    """Print a warning or an error on standard error, unless that cannot be written.
+
+    A full disk or a closed pipe must not end the caller, which may be the thread that renews a lock or an instance.
+    """
+    with suppress(OSError):
+        click.echo(f"raftreg: {plain(text)}", err=True)
 
 
 def plain(text: str, keep: str = "") -> str:

@@ -144,3 +144,14 @@ def main() -> None:
             sys.exit(raftreg.main(prog_name="raftreg", standalone_mode=True))
     except OutputFailed as error:
         sys.exit(show_error(error))
+    finally:
+        _discard_unwritable_warnings()
+
+
+def _discard_unwritable_warnings() -> None:
+    """Keep the command's exit code, which Python replaces with 120 if it cannot flush standard error at the end."""
+    try:
+        if sys.stderr is not None:
+            sys.stderr.flush()
+    except OSError:
+        sys.stderr = None

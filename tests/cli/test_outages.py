@@ -5,6 +5,8 @@ import json
 import os
 import subprocess
 import sys
+import threading
+import time
 from contextlib import ExitStack
 
 import pytest
@@ -12,7 +14,7 @@ import pytest
 from raftreg.cli.events import run_at_bursts
 from raftreg.cli.lock import SessionLock
 from raftreg.cli.outages import CommandWatchState
-from raftreg.cli.transport import Client, Unreachable, explain
+from raftreg.cli.transport import Client, Timeouts, Unreachable, call_with_timeout, explain
 from raftreg.client.environment import parse_node
 from raftreg.testing import ThrowAwayCluster
 from tests.cli.receiver import Receiver
@@ -37,6 +39,9 @@ class Background:
 
     def lines(self):
         return self._stdout.read_text().splitlines()
+
+    def log(self):
+        return self._stderr.read_text()
 
     def prints(self, text):
         return wait_until(text, lambda: text in self._stdout.read_text())
@@ -90,6 +95,53 @@ def test_a_webhook_gets_a_reset_when_the_cluster_is_replaced(start, address):
             Runner(address).output("kv", "put", "a/new", "1")
             wait_until("the change", lambda: "a/new" in receiver.changed())
     assert "raftreg.reset" == receiver.events[-2]["type"]
+
+
+def test_a_standby_sender_reports_a_replaced_cluster_once_and_sends_a_reset(start, address):
+    with Receiver() as receiver:
+        feed = ("events", "--post", receiver.url, "--name", "feed", "--under", "a/")
+        with DevNode(http=address) as node:
+            active = start(address, *feed)
+            active.prints("sending changes")
+            standby = start(address, *feed)
+            wait_until("its session", lambda: len(request(node.port, "GET", "/v1/session/list").json()) == 2)
+            # Nothing shows that it has begun to wait.
+            time.sleep(1)
+        active.process.kill()
+        standby.logs("feed feed is not up to date")
+        with DevNode(http=address):
+            standby.prints("sending changes")
+            Runner(address).output("kv", "put", "a/new", "1")
+            wait_until("the change", lambda: "a/new" in receiver.changed())
+            log = standby.log()
+    assert ["raftreg.reset", "raftreg.change"] == [event["type"] for event in receiver.events]
+    assert (1, 1) == (log.count("is not up to date"), log.count("has recovered"))
+
+
+def test_a_waiter_gets_the_lock_although_its_node_is_frozen(monkeypatch):
+    monkeypatch.setattr("raftreg.cli.lock.BLOCK_S", 1.0)
+    with ThrowAwayCluster(3) as cluster:
+        addresses = [parse_node(address) for address in cluster.addresses.split(",")]
+        holder = SessionLock(Client(addresses[1]), "job/.lock", 1000)
+        holder.create("holder", "1000s")
+        holder.acquire(None)
+        client = Client(*addresses, patience=Timeouts(answer_s=1000))
+        call = client.call
+
+        def freeze_and_call(method, path, parameters=None, *arguments, **named):
+            if "index" in (parameters or {}):
+                monkeypatch.setattr(client, "call", call)
+                cluster.pause("n1")
+                threading.Thread(target=holder.give_back).start()
+            return call(method, path, parameters, *arguments, **named)
+
+        monkeypatch.setattr(client, "call", freeze_and_call)
+        waiter = SessionLock(client, "job/.lock", 1000)
+        waiter.create("waiter", "1000s")
+        call_with_timeout(30, lambda: waiter.acquire(None))
+        assert waiter.token > holder.token
+        cluster.resume("n1")
+        waiter.give_back()
 
 
 def test_waiting_for_a_lock_outlasts_an_outage_and_the_session(start, address):
@@ -194,6 +246,25 @@ def test_events_prints_the_history_of_a_node_without_a_quorum(start):
         client.get("/v1/kv/before")  # The node has now applied the write.
         cluster.kill("n2")
         assert start(str(client.address), "events", "--since", str(index - 1)).prints("before")
+
+
+@pytest.mark.skipif(not os.path.exists("/dev/full"), reason="needs /dev/full")
+def test_run_keeps_its_instance_although_its_log_cannot_be_written(node):
+    arguments = ["run", "--service", "mute", "--id", "mute", "--port", "1", "--check", "none", "--", "cat"]
+    command = [sys.executable, "-m", "raftreg", "--http-addr", node.address, *arguments]
+    environ = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path), "PYTHONUNBUFFERED": ""}
+
+    def is_registered():
+        return request(node.port, "GET", "/v1/agent/service/mute").status == 200
+
+    with (
+        open("/dev/full", "wb") as full_disk,
+        subprocess.Popen(command, stdin=subprocess.PIPE, stderr=full_disk, env=environ) as process,
+    ):
+        wait_until("the instance", is_registered)
+        request(node.port, "PUT", "/v1/agent/service/deregister/mute")
+        wait_until("the instance is back", is_registered, 20)
+    assert (0, False) == (process.returncode, is_registered())
 
 
 def test_watch_reports_a_command_that_fails(start, node):
