@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import math
 import sys
 import warnings
 from collections.abc import (
@@ -15,6 +16,7 @@ from collections.abc import (
 )
 from contextlib import AbstractAsyncContextManager
 from functools import partial
+from numbers import Real
 from pathlib import Path
 from types import TracebackType
 from typing import Any, ParamSpec, Self, TypeVar
@@ -68,6 +70,7 @@ class AsyncClient:
         seconds. `cache_dir` caches results on disk, so that a program can start while no node is reachable. `token`
         and the PEM files for HTTPS default to the same environment variables as in the CLI.
         """
+        _check_timeout(timeout)
         clock = ForkSafeClock()
         self._timeout_s = timeout
         urls = node_urls(addresses)
@@ -318,3 +321,8 @@ class AsyncClient:
         """
         filters = {"kind": kind, "service": service, "node": node, "under": under, "values": values}
         return changes(self._requests, since, filters)
+
+
+def _check_timeout(timeout: object) -> None:
+    if not isinstance(timeout, Real) or math.isnan(timeout):
+        raise ValueError(f"`timeout` must be a number of seconds, not {timeout!r}")

@@ -366,7 +366,7 @@ class RegisteredProgram:
         check = {
             "CheckID": f"service:{self.id}",
             "Name": "heartbeat",
-            "TTL": f"{ttl_s:g}s",
+            "TTL": f"{ttl_s:.15g}s",  # The nodes reject an exponent, as in 1e+06s.
             "Status": self._readiness.status,
             "DeregisterCriticalServiceAfter": _DEREGISTER_AFTER,
         }

@@ -127,3 +127,18 @@ def test_a_key_that_is_not_text_is_rejected(node, method, key):
     arguments = [key, "5"] if method == "put" else [key]
     with Client(node.address) as registry, pytest.raises(TypeError, match="a key must be a string"):
         getattr(registry.kv, method)(*arguments)
+
+
+@pytest.mark.parametrize("timeout", [None, "5", float("nan")])
+def test_a_timeout_that_is_not_a_number_is_rejected_at_construction(timeout):
+    with pytest.raises(ValueError, match="`timeout` must be a number of seconds"):
+        Client(timeout=timeout)
+
+
+def test_a_registration_may_have_a_ttl_of_weeks(node):
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        Client(node.address) as registry,
+        registry.registered("weeks", port=server.getsockname()[1], ttl=14 * 24 * 3600, drain=0) as me,
+    ):
+        assert me.registered
