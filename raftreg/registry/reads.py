@@ -24,7 +24,7 @@ from raftreg.consensus import Consensus, QuickStatus
 from raftreg.errors import NoLeader, Refused, Removed, copy_error
 from raftreg.registry.leader_rpc import LeaderChanges
 from raftreg.registry.member_advice import NOT_CAUGHT_UP, REMOVAL_POLL_S, LeaderContact, check_not_removed
-from raftreg.registry.pacing import Pacer, Pause
+from raftreg.registry.pacing import Pacer, Pause, WatcherGroup
 from raftreg.registry.read_cache import CachedRead, Encodings, ReadMode, ReadOptions, ReadResult, ResultCache
 from raftreg.registry.replica import EVERY_COMMAND, Replica
 from raftreg.registry.watch import BESIDE, Waiter
@@ -366,20 +366,22 @@ class Reader:
         sharing = options.sharing if not options.min_index and options.max_stale_s is None else None
         if sharing is not None:
             sharing.begin(self, options.mode, deadline)
-        pause: Pause | None = None  # the one that this query has waited for
+        group: WatcherGroup | None = None  # the one that this query has waited with
         try:
             while True:
                 if self.stopping or (permit is not None and not permit.is_current()):
                     return self._results.find(query)
-                if pause is not None and pause.result is not None and pause.result[0].index > options.index:
-                    return pause.result
-                pause = self._pause_for(query, options)
+                if group is not None and group.result is not None and group.result[0].index > options.index:
+                    return group.result
+                group = pause = self._pause_for(query, options)
                 if pause is None:
                     found, encodings = self._results.find(query)
                     if found.index > options.index:
                         if options.may_be_paced:
-                            self._pacer.note_sent(query, found)
+                            self._pacer.note_sent(query, found, encodings)
                         return found, encodings
+                    if options.may_be_paced:
+                        group = self._pacer.group_for_first_change(query, found)
                     topics = query.topics() + self._sibling_topic(query, found)
                     del found, encodings  # as in `read`
                 else:
@@ -389,15 +391,15 @@ class Reader:
                     self.standing.check_not_cut_off()
                     self._schedule_removal_check()
                 waiter = self._watch.register(topics + permit_topics)
-                if pause is not None:
-                    pause.watchers[waiter] = options.index, sharing
+                if group is not None:
+                    group.watchers[waiter] = options.index, sharing
                 try:
                     if not await self._await_change(waiter, deadline):
                         return self._results.find(query)
                 finally:
                     self._watch.remove(waiter)
-                    if pause is not None:
-                        del pause.watchers[waiter]
+                    if group is not None:
+                        del group.watchers[waiter]
         finally:
             if sharing is not None:
                 sharing.end()

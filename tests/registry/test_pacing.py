@@ -4,6 +4,7 @@ import asyncio
 from itertools import count
 
 import pytest
+from msgspec.structs import replace
 
 from raftreg.http.shared_waits import SharedWait, SharedWaits
 from raftreg.model import Node, Service
@@ -80,6 +81,28 @@ async def test_watchers_of_a_pause_get_one_result_and_later_requests_cannot_join
     held = await watch(node, index)
     assert not held.done()
     held.cancel()
+
+
+@async_test(run)
+async def test_watchers_of_a_first_change_get_one_result_and_later_requests_cannot_join_them(
+    node, *, long_pause
+):
+    index = await add_instances(node, 100)
+    waits = SharedWaits()
+    options = ReadOptions(index=index, wait_s=600.0, may_be_paced=True)
+    sharings = [SharedWait(waits, b"request %d" % number) for number in range(200)]
+    watchers = [
+        asyncio.create_task(node.registry.read(WEB, replace(options, sharing=one))) for one in sharings
+    ]
+    await turns(20)
+    assert 200 == len(waits.open)
+    index = await add_instances(node)
+    await asyncio.wait(watchers, return_when=asyncio.FIRST_COMPLETED)
+    await add_instances(node)
+    assert not all(watcher.done() for watcher in watchers)
+    still_open = len(waits.open)
+    assert {index} == {result.index for result in await asyncio.gather(*watchers)}
+    assert 0 == still_open
 
 
 @async_test(run)
