@@ -13,6 +13,7 @@ import aiohttp
 from raftreg.client.blocking_queries import (
     OUTAGE_S,
     REJECTION_GRACE_S,
+    barrier_request,
     hidden_error,
     leave_node_after,
     missing_permissions,
@@ -100,7 +101,7 @@ class EventStream:
         node = requests.nodes.in_order()[0]
         try:
             if await self._needs_current_node(node):
-                barrier = await requests.send(_barrier(), OUTAGE_S)
+                barrier = await requests.send(barrier_request(), OUTAGE_S)
                 node = requests.nodes.find(barrier.node)
                 await self._check_position(node, barrier)
             async with aclosing(self._read(node)) as messages:
@@ -162,7 +163,7 @@ class EventStream:
                 elif message.id:
                     self._position = message.id
                     # A node that is cut off from its leader also reports progress.
-                    result = await self._requests.send_to(node, _barrier(), OUTAGE_S)
+                    result = await self._requests.send_to(node, barrier_request(), OUTAGE_S)
                     if isinstance(result, NodeFailure):
                         raise aiohttp.ClientError(result.why)
                     if may_be_hidden:
@@ -202,16 +203,11 @@ class EventStream:
         return [plain_text(value) for value in ([values] if isinstance(values, str) else values)]
 
 
-def _barrier() -> RegistryRequest:
-    """Return a linearizable read that needs no permission. It succeeds only at a node that is up to date."""
-    return RegistryRequest("GET", "/v1/session/info/00000000-0000-0000-0000-000000000000")
-
-
 def _as_error_of_stream(error: Refused | ConfigError) -> Refused | ConfigError:
     """Name the stream in place of the probe that was denied, whose path would confuse the reader."""
     if not isinstance(error, Denied):
         return error
-    return Denied(error.missing, text=str(error).replace(_barrier().path, _PATH))
+    return Denied(error.missing, text=str(error).replace(barrier_request().path, _PATH))
 
 
 async def _messages(response: aiohttp.ClientResponse) -> AsyncIterator[StreamMessage]:

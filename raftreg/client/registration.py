@@ -14,14 +14,14 @@ from numbers import Real
 from types import TracebackType
 from typing import Any, Final, Protocol, Self
 
-from raftreg.client.blocking_queries import REJECTION_GRACE_S, missing_permissions
+from raftreg.client.blocking_queries import REJECTION_GRACE_S, barrier_request, missing_permissions
 from raftreg.client.discovery import Lookups
 from raftreg.client.errors import Unavailable, Unknown
 from raftreg.client.failover import RegistryRequest
 from raftreg.client.readiness import Readiness, ReadyFunction
 from raftreg.client.records import plain_text
 from raftreg.client.shutdown import stopping
-from raftreg.client.supervision import WatchState
+from raftreg.client.supervision import ClusterTracker, WatchState
 from raftreg.client.transport import Requests
 from raftreg.client.watch import run_blocking
 from raftreg.errors import Denied, RaftregError, Refused
@@ -37,6 +37,9 @@ _FAILOVER_S: Final = 5.0  # heartbeats that keep failing for this long are an ou
 _DEREGISTER_S: Final = 2.0  # timeout for deregistration; after that the TTL expires
 _STARTUP_TTL_S: Final = 30.0  # TTL while a replacement worker loads; the server queues connections meanwhile
 _DEREGISTER_AFTER: Final = "1m"  # An instance without heartbeats is removed after this time.
+_RESTORE_CHECK_S: Final = 15.0  # the least time between two checks for a restore
+# A restore raises all indexes by a million. Mistaking a busy cluster for one only repeats the registration.
+_RESTORE_JUMP: Final = 500_000
 _LOOPBACK: Final = "127.0.0.1"
 _WILDCARD_ADDRESSES: Final = ("0.0.0.0", "::", "[::]")
 _WEIGHT_MAX: Final = 65535
@@ -64,14 +67,14 @@ class InstanceSpec:
             raise ValueError(
                 f'"{self.service}" at port {self.port}: a service has a name, and a port from 1 to 65535'
             )
-        if not 0 < self.ttl < math.inf:
+        if not isinstance(self.ttl, Real | Decimal) or not 0 < self.ttl < math.inf:
             raise ValueError(f"`ttl` must be a positive number of seconds, not {self.ttl!r}")
         if self.ready is not None and not callable(self.ready):
             raise TypeError(f"`ready` must be a function, not {type(self.ready).__name__}")
         object.__setattr__(self, "service", plain_text(self.service))
         # A string is a sequence too, but its letters are not what the caller means.
         is_one_tag = isinstance(self.tags, str) and self.tags != ""
-        object.__setattr__(self, "tags", (self.tags,) if is_one_tag else tuple(self.tags))
+        object.__setattr__(self, "tags", (self.tags,) if is_one_tag else tuple(self.tags or ()))
         self._check_options()
 
     def _check_options(self) -> None:
@@ -114,6 +117,32 @@ class WorkerGroup(Protocol):
         """Allow new workers to join."""
 
 
+class _RestoreDetector:
+    """Notices that a backup was restored, whose record of the instance may come from an earlier run of the program.
+
+    Heartbeats would keep that record passing. Comparing it with this program's would not do, because the workers of a
+    server may register one instance with different metadata, and would keep replacing each other's.
+    """
+
+    def __init__(self, requests: Requests, timeout_s: float) -> None:
+        self._requests = requests
+        self._timeout_s = timeout_s
+        self._cluster = ClusterTracker()
+        self._index: int | None = None
+        self._checked_at = -math.inf
+
+    async def was_restored(self) -> bool:
+        """Return whether the cluster's data was exchanged since the previous check."""
+        now = self._requests.clock.now()
+        if now - self._checked_at < _RESTORE_CHECK_S:
+            return False
+        self._checked_at = now  # Set first, so that a node that sheds reads does not get more of them.
+        reply = await self._requests.send(barrier_request(), self._timeout_s)
+        has_jumped = self._index is not None and reply.index - self._index > _RESTORE_JUMP
+        self._index = reply.index
+        return self._cluster.is_replaced(reply) or has_jumped
+
+
 class RegisteredProgram:
     """A service registration that lasts for the duration of an `async with` block."""
 
@@ -134,6 +163,7 @@ class RegisteredProgram:
         self._interval_s = float(what.ttl) / _BEATS_PER_TTL
         self._readiness = Readiness(what.service, what.ready, self._interval_s)
         self._state = WatchState(f"registration of {what.service}", requests.clock)
+        self._restores = _RestoreDetector(requests, min(timeout_s, self._interval_s))
         self._finished = asyncio.Event()
         self._heartbeat_task: asyncio.Task[None] | None = None
         self._leaving: asyncio.Task[bool] | None = None
@@ -272,10 +302,13 @@ class RegisteredProgram:
             raise Denied(permission, text=f"Permission denied: the token lacks {permission}")
 
     async def _renew(self) -> None:
-        """Send a heartbeat, and register if the registry does not have the instance."""
+        """Send a heartbeat, and register if the registry does not have the instance or was restored."""
         if self.registered:
             await self._readiness.update()
             await self._beat()
+        if self.registered and await self._restores.was_restored():
+            log.info("The registry was restored or replaced, so %s is registered again.", self.id)
+            self.registered = False
         if not self.registered:
             await self._find_address()
             await self._until_listening()

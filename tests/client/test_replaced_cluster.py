@@ -1,6 +1,7 @@
 """Data that was lost with its cluster is not taken for deleted."""
 
 import json
+import socket
 from dataclasses import replace
 
 import aiohttp
@@ -71,6 +72,24 @@ def test_restored_backup_is_an_ordinary_change(caplog):
         eventually(lambda: program.ports() == [])
         eventually(lambda: len(program.deleted_keys()) == 2)
     assert [] == logged(caplog, "WARNING")
+
+
+def test_registration_replaces_the_restored_record_of_an_earlier_run(monkeypatch):
+    monkeypatch.setattr("raftreg.client.registration._RESTORE_CHECK_S", 0.0)
+    with (
+        Registrar() as node,
+        Client(node.address) as registry,
+        socket.create_server(("127.0.0.1", 0)) as listener,
+    ):
+        options = {"port": listener.getsockname()[1], "ttl": 1, "drain": 0}
+        with registry.registered("shop", tags="v1", **options):
+            backup = node.get("/v1/snapshot")
+        with registry.registered("shop", tags="v2", **options):
+            # The first heartbeat and its check for a restore are over once a further request has begun.
+            requests = registry.stats.requests
+            eventually(lambda: registry.stats.requests > requests + 2)
+            node._ask("PUT", "/v1/snapshot", backup)
+            eventually(lambda: [("v2",)] == [one.tags for one in registry.lookup("shop", max_age=0).all])
 
 
 def test_identity_keeps_its_intentions_and_takes_the_new_certificate():
