@@ -16,7 +16,10 @@ from raftreg.consensus import MemberChange
 from raftreg.duties.autopilot import HEALTH_CALL, ServerHealthDuty
 from raftreg.duties.node_health import OwnNodeDuty
 from raftreg.http.message import QueryString, Request, decode_percent
+from raftreg.model import HTTP_META, SERVER_SERVICE, Node, Service
+from raftreg.state.commands import LevelRaise, Register
 from raftreg.state.queries import Nodes
+from raftreg.versions import LEVEL_MAX
 from tests.asynchronous import async_test
 from tests.fake_members import MemberCluster, peer, stranger
 
@@ -229,6 +232,22 @@ async def test_force_leave_removes_only_failed_members(api: Api) -> None:
     assert () == api.registries["b"].local(Nodes()).value
     unknown = await api.call("PUT", "/v1/agent/force-leave/c")
     assert (500, "agent: No node found with name 'c'") == unknown
+
+
+@async_test(run)
+async def test_force_leave_deregisters_the_instances_of_the_former_members_machine(api: Api) -> None:
+    """At another member they would pass, although their machine is gone."""
+    registry = api.registries["a"]
+    await registry.write(LevelRaise(LEVEL_MAX))
+    for name, address in (("a", "10.0.0.1"), ("gone", "10.0.0.3")):
+        own = Service(node=name, id=SERVER_SERVICE, name=SERVER_SERVICE, meta={HTTP_META: f"{address}:80"})
+        await registry.write(Register(name, node=Node(name=name, id="", address=address), service=own))
+    for service_id, address in (("on-its-machine", "10.0.0.3"), ("elsewhere", "10.0.0.7")):
+        service = Service(node="gone", id=service_id, name="web", address=address)
+        await registry.write(Register("gone", service=service))
+    assert (200, "") == await api.call("PUT", "/v1/agent/force-leave/gone")
+    rows = await api.table("GET", "/v1/catalog/service/web")
+    assert [("a", "elsewhere")] == [(row["Node"], row["ServiceID"]) for row in rows]
 
 
 @async_test(run)
