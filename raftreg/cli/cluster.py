@@ -116,7 +116,15 @@ def _notes(own: dict[str, Any], rows: list[_Row]) -> list[str]:
     }
     # A node that is too old looks down to the leader, but a restart or a replacement would not help.
     misleading = {text for name, text in down.items() if name in too_old}
-    notes = [*own.get("Advice", ()), *upgrades, *down.values(), *own.get("Warnings", ())]
+    # Each node knows only its own certificate.
+    certificates = [
+        f"{row.name}: {note['Text']}"
+        for row in rows
+        if row.view and row.name != own["Node"]
+        for note in row.view.get("Notes", ())
+        if note["ID"] == "certificate"
+    ]
+    notes = [*own.get("Advice", ()), *upgrades, *down.values(), *own.get("Warnings", ()), *certificates]
     return [note for note in dict.fromkeys(notes) if note not in misleading]
 
 

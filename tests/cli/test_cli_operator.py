@@ -359,6 +359,20 @@ def test_status_advises_an_upgrade_for_a_member_that_is_too_old(
     assert "c is down" not in output
 
 
+def test_status_warns_about_the_certificate_of_another_node(
+    served: Served, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    note = {"ID": "certificate", "Text": "the certificate server.pem has expired", "Values": {}}
+    fetch_row = cluster_commands._fetch_row
+
+    def fetch_row_with_expired_c(member, own, client):
+        row = fetch_row(member, own, client)
+        return replace(row, view=own | {"Notes": [note]}) if row.name == "c" else row
+
+    monkeypatch.setattr(cluster_commands, "_fetch_row", fetch_row_with_expired_c)
+    assert "note: c: the certificate server.pem has expired" in served.invoke("status").stdout
+
+
 def test_no_leader_error_points_to_status(served: Served) -> None:
     served.cluster.elect(None)
     served.cluster.members |= {f"{name}.1": peer(name, silent_s=40) for name in ("a", "c")}
