@@ -151,7 +151,7 @@ def memory(size: Size, options: argparse.Namespace) -> str:
     total_mib += (EXAMPLE_INSTANCES + EXAMPLE_WATCHERS) * connection_mib + EXAMPLE_WATCHERS * watcher_mib
     example = (
         f"For example, a node with {EXAMPLE_INSTANCES:,} instances and {EXAMPLE_WATCHERS:,} watchers\n"
-        f"uses about {round(total_mib, -1):,.0f} MiB if each instance and each watcher has its own TLS connection to it."
+        f"uses about {round(total_mib, -1):,.0f} MiB if each instance and watcher has its own TLS connection to it."
     )
     return f"{table(['Memory of', 'Resident memory'], rows, align=False)}\n\n{example}"
 
