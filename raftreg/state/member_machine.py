@@ -1,8 +1,9 @@
 """Defines which instances run on a member's machine. Absences, takeovers of probes and moves all follow it."""
 
-from raftreg.model import SERF_HEALTH, Check, Service
+from raftreg.model import REGISTERED_AT, SERF_HEALTH, Check, Service
 from raftreg.model.instances import fold_address
 from raftreg.model.probe_targets import is_loopback
+from raftreg.state.changes import fold
 from raftreg.state.host import NODE_LEVEL, Host
 from raftreg.state.silence import is_monitored
 
@@ -11,13 +12,20 @@ def _runs_on_member(host: Host, service: Service) -> bool:
     """Return whether an instance belongs to the machine of its member."""
     if not service.address:
         return True
-    refers_to_localhost = is_loopback(service.address) or _has_local_check(host, service)
-    return is_at_address_of(host, service) or (refers_to_localhost and has_own_machine(host))
+    return is_at_address_of(host, service) or (_has_local_check(host, service) and has_own_machine(host))
 
 
 def is_at_address_of(host: Host, service: Service) -> bool:
-    """Return whether an instance has the address of this member's machine, whichever node stores it."""
-    return fold_address(service.address) == fold_address(host.node.address) and has_own_machine(host)
+    """Return whether an instance has the address of this member's machine, whichever node stores it.
+
+    A loopback address means the machine of the member that the instance was registered through, also after a move.
+    """
+    if not has_own_machine(host):
+        return False
+    if is_loopback(service.address):
+        registered_at = (service.extra or {}).get(REGISTERED_AT, service.node)
+        return fold(str(registered_at)) == fold(host.node.name)
+    return fold_address(service.address) == fold_address(host.node.address)
 
 
 def needs_member(host: Host, service: Service) -> bool:

@@ -135,9 +135,10 @@ def test_the_state_and_the_api_agree_on_what_localhost_is(host):
         assert targets_localhost(check) == is_local_check(check), target
 
 
+@pytest.mark.parametrize("address", ["n2", "127.0.0.1"])
 @async_test(run)
-async def test_only_its_own_instances_return_to_a_member_in_maintenance(scene):
-    await scene.add("n2", "own", address="n2", probe=NETWORK)
+async def test_only_its_own_instances_return_to_a_member_in_maintenance(scene, *, address):
+    await scene.add("n2", "own", address=address, probe=NETWORK)
     await scene.add("n2", "remote")
     await fail_n2(scene)
     await scene.at(GRACE_S + 1, steps=3)
@@ -149,3 +150,13 @@ async def test_only_its_own_instances_return_to_a_member_in_maintenance(scene):
     await scene.registry.write(Deregister("n2", check_id="_node_maintenance"))
     await scene.at(GRACE_S + 3, steps=3)
     assert {"n2": 2} == scene.passing()
+
+
+@pytest.mark.parametrize("address", ["n3", "127.0.0.1"])
+@async_test(run)
+async def test_moved_instance_does_not_belong_to_the_machine_that_stores_it(scene, *, address):
+    await scene.add("n3", "a", address=address, probe=Probe("ttl", ttl_s=600))
+    await scene.registry.write(Move("n3", "n2", ("a",)))
+    await scene.registry.write(Register("n2", checks=(Check("n2", "_node_maintenance", "m", "critical"),)))
+    await scene.registry.write(Move("n2", "n1", ("a",)))
+    assert {"n1": 1} == scene.passing()
