@@ -61,7 +61,7 @@ class BlockingLock(ContextDecorator):
             # Ctrl-C or a gevent timeout may have arrived just as the acquisition succeeded.
             shared_loop_thread().run(lock._abandon())
             raise
-        block = _Block(lock, os.getpid(), threading.get_ident(), _if_generator(sys._getframe(1)))
+        block = _Block(lock, os.getpid(), threading.get_ident(), _if_generator(_application_frame()))
         self._blocks.append(block)
         # A block that another thread has left is still listed in this context.
         still_open = [other for other in _enclosing.get() if other.lock._task is not None]
@@ -71,7 +71,7 @@ class BlockingLock(ContextDecorator):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        block = self._ending_block(sys._getframe(1))
+        block = self._ending_block(_application_frame())
         if block is None or block.pid != os.getpid():
             return  # This is a forked child, and the lock belongs to its parent.
         self._blocks.remove(block)
@@ -102,6 +102,14 @@ class BlockingLock(ContextDecorator):
 
     def _blocks_of_process(self) -> list[_Block]:
         return [block for block in self._blocks.copy() if block.pid == os.getpid()]
+
+
+def _application_frame() -> FrameType:
+    """Return the frame that has called `__enter__` or `__exit__`, directly or through an `ExitStack`."""
+    frame = sys._getframe(2)
+    while frame.f_globals.get("__name__") == "contextlib" and frame.f_back is not None:
+        frame = frame.f_back
+    return frame
 
 
 def _if_generator(frame: FrameType) -> FrameType | None:

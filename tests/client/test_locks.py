@@ -5,7 +5,7 @@ import json
 import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from contextvars import Context
 from dataclasses import dataclass
 from enum import Enum
@@ -327,14 +327,21 @@ def test_a_request_that_lost_the_lock_does_not_release_it_for_the_next_one(node)
         Context().run(manager.__exit__, None, None, None)
 
 
-def test_only_the_request_that_lost_the_lock_fails_when_the_next_one_ends_first(node):
-    def dependency():
-        with manager as lock:
-            yield lock
+def plain_dependency(manager):
+    with manager as lock:
+        yield lock
 
+
+def dependency_with_exit_stack(manager):
+    with ExitStack() as stack:
+        yield stack.enter_context(manager)
+
+
+@pytest.mark.parametrize("dependency", [plain_dependency, dependency_with_exit_stack])
+def test_only_the_request_that_lost_the_lock_fails_when_the_next_one_ends_first(node, dependency):
     with Client(node.address) as registry:
         manager = registry.lock("lock/overtaken")
-        slow, quick = dependency(), dependency()
+        slow, quick = dependency(manager), dependency(manager)
         lost = Context().run(next, slow)
         registry.kv.delete("lock/overtaken")
         Context().run(next, quick)
