@@ -8,6 +8,7 @@ import ipaddress
 import json
 import types
 from collections.abc import Callable, Iterator, Mapping
+from enum import Enum
 from pathlib import PurePath
 from typing import Annotated, Any, Final, Union, get_args, get_origin
 
@@ -150,6 +151,8 @@ def _convert_reading(value: Any, hint: Any) -> Any:
     container = get_origin(hint)
     if hint in (bytes, bytearray) and isinstance(value, str):
         return hint(value, "utf-8")  # msgspec would expect Base64.
+    if _is_enum_of_floats(hint):
+        return hint(msgspec.convert(value, float, strict=False))
     if container not in _CONTAINERS or not get_args(hint):
         return msgspec.convert(value, hint, strict=False, dec_hook=_convert_custom)
     item_types = [_supported_members(item) for item in get_args(hint) if item is not ...]
@@ -205,6 +208,8 @@ def _is_supported(hint: Any) -> bool:
     if get_origin(hint) in _CONTAINERS:
         # This module converts the items, so one supported member of a union is enough. `...` is that of a tuple.
         return all(_supported_members(item) for item in get_args(hint) if item is not ...)
+    if _is_enum_of_floats(hint):
+        return True
     try:
         info = msgspec.inspect.type_info(without_metadata(hint))
     except (TypeError, NameError):
@@ -226,6 +231,13 @@ def _convert_custom(hint: Any, value: Any) -> Any:
     if _is_built_from_text(hint) and isinstance(value, str):
         return hint(value)
     raise TypeError(f"expected {type_name(hint)}")
+
+
+def _is_enum_of_floats(hint: Any) -> bool:
+    """msgspec only knows enums of strings and of integers."""
+    if not isinstance(hint, type) or not issubclass(hint, Enum):
+        return False
+    return {type(member.value) for member in hint} in ({float}, {float, int})
 
 
 def _is_pydantic_type(hint: Any) -> bool:

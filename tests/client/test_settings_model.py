@@ -27,6 +27,11 @@ class Mode(enum.Enum):
     FAST = "fast"
 
 
+class Share(enum.Enum):
+    HALF = 0.5
+    ALL = 1.0
+
+
 @pytest.fixture(params=["dataclass", "msgspec", "pydantic"])
 def define(request):
     """Return a function that defines a model from (name, type) and (name, type, default)."""
@@ -70,6 +75,8 @@ def load(model, keys):
         (str, '{"a": 1}', '{"a": 1}'),
         (bytes, b"\xff\n", b"\xff\n"),
         (Mode, "fast\n", Mode.FAST),
+        (Share, "0.5\n", Share.HALF),
+        (list[Share], "[1, 0.5]", [Share.ALL, Share.HALF]),
         (Literal["a", "b"], "b", "b"),
         (Literal[1, 2], "2", 2),
         (Path, "/srv\n", Path("/srv")),
@@ -106,7 +113,15 @@ def test_a_value_gets_the_declared_type(define, hint, stored, expected):
 
 @pytest.mark.parametrize(
     ("hint", "stored"),
-    [(list[int], "[0.5, 1.9]"), (int, "1.5"), (int, "yes"), (Mode, "slow"), (str, "a".encode("utf-16"))],
+    [
+        (list[int], "[0.5, 1.9]"),
+        (int, "1.5"),
+        (int, "yes"),
+        (Mode, "slow"),
+        (Share, "0.7"),
+        (Share, "yes"),
+        (str, "a".encode("utf-16")),
+    ],
 )
 def test_a_value_of_another_type_is_rejected(define, hint, stored):
     settings = load(define(("one", hint, None)), {"one": stored})
