@@ -57,7 +57,7 @@ class AsyncClient:
         self,
         addresses: str | Iterable[str] | None = None,
         *,
-        timeout: float = 5.0,
+        timeout: float | None = 5.0,
         cache_dir: str | Path | None = None,
         token: str | None = None,
         ca_file: str | Path | None = None,
@@ -67,9 +67,11 @@ class AsyncClient:
         """`addresses` lists nodes, as a comma-separated string or an iterable.
 
         It defaults to RAFTREG_HTTP_ADDR, then CONSUL_HTTP_ADDR, then 127.0.0.1:8500. Requests fail after `timeout`
-        seconds. `cache_dir` caches results on disk, so that a program can start while no node is reachable. `token`
-        and the PEM files for HTTPS default to the same environment variables as in the CLI.
+        seconds, or never if it is None. `cache_dir` caches results on disk, so that a program can start while no node
+        is reachable. `token` and the PEM files for HTTPS default to the same environment variables as in the CLI.
         """
+        if timeout is None:
+            timeout = math.inf
         _check_timeout(timeout)
         clock = ForkSafeClock()
         self._timeout_s = timeout
@@ -325,4 +327,4 @@ class AsyncClient:
 
 def _check_timeout(timeout: object) -> None:
     if not isinstance(timeout, Real) or math.isnan(timeout):
-        raise ValueError(f"`timeout` must be a number of seconds, not {timeout!r}")
+        raise ValueError(f"`timeout` must be a number of seconds, or None for no limit, not {timeout!r}")

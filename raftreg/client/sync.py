@@ -248,7 +248,7 @@ class Client(Blocking):
         self,
         addresses: str | Iterable[str] | None = None,
         *,
-        timeout: float = 5.0,
+        timeout: float | None = 5.0,
         cache_dir: str | Path | None = None,
         token: str | None = None,
         ca_file: str | Path | None = None,

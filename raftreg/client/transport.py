@@ -9,7 +9,7 @@ import ssl
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from typing import Any, Final, Protocol
+from typing import Any, Final, NoReturn, Protocol
 
 import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
@@ -107,6 +107,12 @@ class Requests(Sender[ProgramAttempt]):
         self.watches = WatchSupervisor(clock)
         self.watches.before_use = self.follow_loop
         self.service_sessions: _ConnectionPool | None = None  # those of `http`, which belong to the same loop
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(
+            "A raftreg client cannot be pickled or deep-copied, because it has connections. "
+            "Create one in each process, for example when your module is imported."
+        )
 
     @property
     def is_loop_running(self) -> bool:

@@ -1,6 +1,8 @@
 """Bad input gets one clear line, before anything is sent."""
 
+import copy
 import json
+import pickle
 import socket
 from decimal import Decimal
 from fractions import Fraction
@@ -129,10 +131,24 @@ def test_a_key_that_is_not_text_is_rejected(node, method, key):
         getattr(registry.kv, method)(*arguments)
 
 
-@pytest.mark.parametrize("timeout", [None, "5", float("nan")])
+@pytest.mark.parametrize("timeout", ["5", float("nan")])
 def test_a_timeout_that_is_not_a_number_is_rejected_at_construction(timeout):
     with pytest.raises(ValueError, match="`timeout` must be a number of seconds"):
         Client(timeout=timeout)
+
+
+def test_a_timeout_of_none_means_no_limit(node):
+    with Client(node.address, timeout=None) as registry:
+        assert len(registry.lookup("unregistered")) == 0
+        registry.kv.put("unlimited", "1")
+        assert registry.kv.get("unlimited").text == "1"
+
+
+@pytest.mark.parametrize("client_type", [Client, AsyncClient])
+@pytest.mark.parametrize("duplicate", [pickle.dumps, copy.deepcopy])
+def test_pickling_a_client_says_what_to_do_instead(client_type, duplicate):
+    with pytest.raises(TypeError, match="Create one in each process"):
+        duplicate(client_type("127.0.0.1:1"))
 
 
 def test_a_registration_may_have_a_ttl_of_weeks(node):
