@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 # Its fork hooks must be registered first, or the loop's new thread would inherit the signals that they block.
 import raftreg.client.shutdown  # noqa: F401
 import raftreg.client.uwsgi_hooks as uwsgi_hooks
-from raftreg.client.threads import DaemonExecutor, loop_hidden_from_other_greenlets
+from raftreg.client.threads import DaemonExecutor, block_sigterm, loop_hidden_from_other_greenlets
 
 T = TypeVar("T")
 
@@ -56,6 +56,7 @@ class LoopThread:
         self._thread.start()
 
     def _run_loop(self) -> None:
+        block_sigterm()
         with loop_hidden_from_other_greenlets():
             self._loop.run_forever()
 

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any, Final, Self
 
 from raftreg.client.supervision import log_recovery
+from raftreg.client.threads import start_thread
 from raftreg.clock import Clock
 
 log = logging.getLogger("raftreg.client")
@@ -84,7 +85,9 @@ class ChangeSubscription:
             self._has_news = True
             if not self._has_thread:
                 self._called_at = self._clock.now()
-                threading.Thread(target=self._deliver, name=f"raftreg: {self._subject}", daemon=True).start()
+                start_thread(
+                    threading.Thread(target=self._deliver, name=f"raftreg: {self._subject}", daemon=True)
+                )
                 self._has_thread = True
 
     def _deliver(self) -> None:

@@ -1,6 +1,7 @@
 """Threads that keep working after the main thread has ended, and under gevent."""
 
 import asyncio
+import signal
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -9,6 +10,41 @@ from contextlib import contextmanager
 from typing import Any, TypeVar
 
 T = TypeVar("T")
+
+
+class _SignalMask(threading.local):
+    is_changed = False  # whether `block_sigterm` has blocked the signal in this thread
+
+
+_signal_mask = _SignalMask()
+
+
+def block_sigterm() -> None:
+    """Leave SIGTERM to the application's threads. Does nothing in a greenlet, which runs in one of those.
+
+    An application blocks the signal while it must not die, as a Celery worker does while it holds the lock of its
+    pool's queue. The kernel would deliver the signal to this thread instead, and end the process.
+    """
+    if not _is_in_greenlet():
+        already_blocked = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+        _signal_mask.is_changed = signal.SIGTERM not in already_blocked
+
+
+def start_thread(thread: threading.Thread) -> None:
+    """Start a thread without the effect of `block_sigterm`, which the application's subprocesses would inherit."""
+    if not _signal_mask.is_changed:
+        thread.start()
+        return
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+    try:
+        thread.start()
+    finally:
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+
+
+def _is_in_greenlet() -> bool:
+    greenlet = sys.modules.get("greenlet")
+    return greenlet is not None and greenlet.getcurrent().parent is not None
 
 
 class DaemonExecutor(ThreadPoolExecutor):
@@ -33,7 +69,7 @@ class DaemonExecutor(ThreadPoolExecutor):
         thread = threading.Thread(target=call, name="raftreg client call", daemon=True)
         self._running.add(thread)
         try:
-            thread.start()
+            start_thread(thread)
         except RuntimeError:  # Since Python 3.12, no thread can start in an exit handler.
             call()
         return future
@@ -51,10 +87,10 @@ def loop_hidden_from_other_greenlets() -> Iterator[None]:
     gevent turns threads into greenlets, but asyncio records the running loop for the real thread. The application
     would see the client's loop, and Django rejects all database queries while a loop is running.
     """
-    greenlet = sys.modules.get("greenlet")
-    if greenlet is None or greenlet.getcurrent().parent is None:
+    if not _is_in_greenlet():
         yield
         return
+    greenlet = sys.modules["greenlet"]
     own_greenlet = greenlet.getcurrent()
     hidden_loop: asyncio.AbstractEventLoop | None = None
 

@@ -57,6 +57,45 @@ def run(node):
     return run_program
 
 
+def test_sigterm_waits_while_the_application_blocks_it(run):
+    """A Celery worker blocks it while it holds a lock that the whole pool needs."""
+    program = """
+        registry = Client()
+        registry.kv.get(KEY)
+        for thread in threading.enumerate():
+            if thread.name == "raftreg client call":
+                thread.join()
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+        os.kill(os.getpid(), signal.SIGTERM)
+        registry.kv.get(KEY)
+        print("survived", flush=True)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+    """
+    assert "survived" == run(program, exit_code=-signal.SIGTERM)
+
+
+@pytest.mark.parametrize("first", ["", "from gevent import monkey; monkey.patch_all()"])
+def test_the_functions_of_the_application_run_with_sigterm_unblocked(run, first):
+    """A subprocess would inherit the mask, and then ignore `terminate`."""
+    program = """
+        masks = {}
+        def record(caller):
+            masks[caller] = signal.pthread_sigmask(signal.SIG_BLOCK, [])
+            return True
+        with (
+            socket.create_server(("127.0.0.1", 0)) as server,
+            Client() as registry,
+            registry.registered("masks", port=server.getsockname()[1], drain=0, ready=lambda: record("ready")),
+            registry.config(PREFIX, Pool).on_change(lambda pool: record(pool.size)),
+        ):
+            registry.kv.put(KEY, "2")
+            wait_for(lambda: 2 in masks and "ready" in masks)
+            record("main")
+        print(set().union(*masks.values()))
+    """
+    assert "set()" == run(program, first=first)
+
+
 @pytest.mark.parametrize("fork", ["os.fork", "ctypes.PyDLL(None).fork"])
 def test_settings_follow_in_both_processes_after_a_fork(run, fork):
     program = f"""
