@@ -12,7 +12,7 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import Future
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 # Its fork hooks must be registered first, or the loop's new thread would inherit the signals that they block.
 import raftreg.client.shutdown  # noqa: F401
@@ -23,6 +23,43 @@ T = TypeVar("T")
 
 # How long a fork waits for a DNS lookup, file I/O or a validator, which may itself be waiting for the paused loop.
 _JOIN_S: Final = 1.0
+
+
+class _BlockingCall(Generic[T]):
+    """A coroutine for which a thread waits. That thread calls `result`, and the loop calls all other methods.
+
+    An exception from a signal handler can leave the lock inside a `Future` acquired, which would block the loop
+    forever. So the thread touches the future only after the loop is done with it.
+    """
+
+    def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
+        self._coroutine = coroutine
+        self._task: asyncio.Task[T] | None = None
+        self._outcome: Future[T] = Future()
+        self._unfinished = threading.Lock()
+        self._unfinished.acquire()
+
+    def result(self) -> T:
+        self._unfinished.acquire()
+        return self._outcome.result()
+
+    def start(self) -> None:
+        self._task = asyncio.create_task(self._coroutine)
+        self._task.add_done_callback(self._finish)
+
+    def cancel(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+
+    def _finish(self, task: asyncio.Task[T]) -> None:
+        self._task = None
+        if task.cancelled():
+            self._outcome.cancel()
+        elif (error := task.exception()) is not None:
+            self._outcome.set_exception(error)
+        else:
+            self._outcome.set_result(task.result())
+        self._unfinished.release()
 
 
 class LoopThread:
@@ -82,11 +119,12 @@ class LoopThread:
         if sys.is_finalizing():
             coroutine.close()
             raise RuntimeError("Python has already stopped the client's thread. Use `atexit` for this call.")
-        future = self.submit(coroutine)
+        call = _BlockingCall(coroutine)
         try:
-            return future.result()
+            self.call_soon(call.start)
+            return call.result()
         except BaseException:
-            future.cancel()
+            self.call_soon(call.cancel)
             raise
 
     def at_exit(self, close: Callable[[], Coroutine[Any, Any, None]]) -> None:

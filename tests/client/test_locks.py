@@ -355,13 +355,13 @@ def test_only_the_request_that_lost_the_lock_fails_when_the_next_one_ends_first(
 def test_an_interruption_while_the_acquisition_is_submitted_ends_the_wait(node, monkeypatch):
     """Ctrl-C and Celery's time limits raise their exception between any two statements."""
 
-    def submit_and_interrupt(self, coroutine):
+    def submit_and_interrupt(self, function):
         monkeypatch.undo()
-        self.submit(coroutine)
+        self.call_soon(function)
         raise InterruptedError
 
     with ThreadPoolExecutor(1) as pool, Client(node.address) as registry, registry.lock("lock/interrupted"):
-        monkeypatch.setattr(LoopThread, "submit", submit_and_interrupt)
+        monkeypatch.setattr(LoopThread, "call_soon", submit_and_interrupt)
         entering = pool.submit(registry.lock("lock/interrupted", wait=4).__enter__)
         assert isinstance(entering.exception(timeout=3), InterruptedError)
 

@@ -57,6 +57,37 @@ def run(node):
     return run_program
 
 
+def test_an_interruption_anywhere_in_a_call_leaves_the_client_usable(run):
+    """The exception of a signal handler, such as Ctrl-C, can arrive after any call of a built-in function."""
+    program = """
+        import gc, warnings
+        gc.disable()  # An exception in a finalizer would be printed.
+        warnings.filterwarnings("ignore", "coroutine .* was never awaited")
+
+        def interrupt(frame, event, argument):
+            global calls_left
+            if event == "c_return":
+                calls_left -= 1
+                if calls_left == 0:
+                    raise KeyboardInterrupt
+
+        registry = Client()
+        registry.kv.get(KEY)
+        signal.alarm(30)
+        for position in range(1, 40):
+            calls_left = position
+            try:
+                sys.setprofile(interrupt)
+                registry.kv.get(KEY)
+                sys.setprofile(None)
+            except KeyboardInterrupt:
+                pass
+            registry.kv.get(KEY)
+        print("usable")
+    """
+    assert "usable" == run(program)
+
+
 def test_sigterm_waits_while_the_application_blocks_it(run):
     """A Celery worker blocks it while it holds a lock that the whole pool needs."""
     program = """
