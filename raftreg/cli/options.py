@@ -57,7 +57,7 @@ def find_tls(environ: Mapping[str, str] = os.environ) -> Callable[[], ClientTls]
 
     The function reads files again when they change. It raises ConfigError if a file has never been usable.
     """
-    return ReloadingTls(environ, _options_as_env(), warn)
+    return ReloadingTls(environ, _options_as_env(), warn, inform=warn)
 
 
 def tls_files(environ: Mapping[str, str] = os.environ) -> dict[str, str | None]:

@@ -31,6 +31,12 @@ def _log_warning(message: str, *arguments: object) -> None:
     logging.getLogger("raftreg.client").warning(message, *arguments)
 
 
+def _log_recovery(message: str) -> None:
+    from raftreg.client.supervision import log_recovery  # It imports logging.
+
+    log_recovery(message)
+
+
 def find_variable(name: str, environ: Mapping[str, str]) -> str | None:
     """Return the value of RAFTREG_<name> or CONSUL_<name>, or None if both are unset or empty."""
     return environ.get(f"RAFTREG_{name}") or environ.get(f"CONSUL_{name}") or None
@@ -55,10 +61,13 @@ class ReloadingTls:
         environ: Mapping[str, str],
         given: Mapping[str, str] | None = None,
         warn: Callable[[str], object] = _log_warning,
+        inform: Callable[[str], object] = _log_recovery,
     ) -> None:
         self._environ = environ
         self._given = given or {}
         self._warn = warn
+        self._inform = inform
+        self._has_warned = False  # since the files were last usable
         self._tls: ClientTls | None = None
         self._loaded_versions: list[object] = []
         self._failures = 0  # in a row
@@ -77,6 +86,11 @@ class ReloadingTls:
                 if self._failures == 1:
                     return self._tls
                 self._warn(f"The previous certificates stay in use until the files are fixed. {error}")
+                self._has_warned = True
+            else:
+                if self._has_warned:
+                    self._has_warned = False
+                    self._inform("The certificate files are usable again.")
             self._failures = 0
             self._loaded_versions = versions
         return self._tls

@@ -202,6 +202,9 @@ class Lock:
                 # An attempt whose outcome was unknown may have succeeded.
                 if holder is None or (self._session is not None and holder == self._session.id):
                     return
+                # Only an attempt can end a failure. This query may have begun before it, as with the previous token.
+                if self._state.failure is not None:
+                    return
                 self._state.confirm()
 
     async def _attempt(self) -> bool:
@@ -219,6 +222,7 @@ class Lock:
         if entry.session != session.id or not session.is_valid:
             # The value of any other key belongs to the application, and may be a secret.
             self._holder = entry.value.decode(errors="replace") if is_only_a_lock(entry) else ""
+            self._state.confirm()
             return False
         self._token = entry.modify_index
         self._state.confirm()

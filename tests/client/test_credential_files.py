@@ -1,5 +1,6 @@
 """The client takes certificates as arguments, and reads its credential files again when they change."""
 
+import asyncio
 import ssl
 from functools import partial
 
@@ -9,7 +10,9 @@ from raftreg.cli.environment import find_token
 from raftreg.client import AsyncClient, Client, Unavailable
 from raftreg.client.environment import ReloadingTls, token_source
 from raftreg.errors import ConfigError
+from tests.asynchronous import until
 from tests.certificates import Authority
+from tests.client.following import logged
 from tests.client.nodes import answering, nodes
 
 
@@ -44,6 +47,18 @@ def test_broken_renewal_keeps_the_previous_certificates_and_warns_once(tmp_path)
     assert 1 == len(warnings)
 
 
+def test_end_of_a_broken_renewal_is_logged_once(tmp_path, caplog):
+    caplog.set_level("INFO", "raftreg.client")
+    file = Authority(tmp_path).files.certificate
+    usable = file.read_text()
+    current = ReloadingTls({"RAFTREG_CACERT": str(file)})
+    for text in (usable, "half a file", usable, usable + "\n"):
+        file.write_text(text)
+        current()
+        current()
+    assert ["The certificate files are usable again."] == logged(caplog, "INFO")
+
+
 @pytest.mark.parametrize("argument", ["ca_file", "client_cert", "client_key"])
 def test_missing_file_is_rejected_at_the_call(tmp_path, argument):
     with pytest.raises(ConfigError, match="absent does not exist"):
@@ -72,3 +87,27 @@ def test_token_file_may_be_empty_while_it_is_rewritten(tmp_path, create):
     assert "old" == token()
     file.write_text("new")
     assert "new" == token()
+
+
+@pytest.mark.slow
+async def test_waiting_lock_recovers_only_once_its_token_file_is_back(node, tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr("raftreg.client.lock_session.RENEWALS_PER_TTL", 10)
+    monkeypatch.setattr("raftreg.client.lock_session._FAILOVER_S", 0)
+    caplog.set_level("INFO", "raftreg.client")
+    file = tmp_path / "token"
+    file.write_text("secret")
+    monkeypatch.setenv("RAFTREG_HTTP_TOKEN_FILE", str(file))
+    async with AsyncClient(node.address, token="") as holder, holder.lock("standby/lock"):
+        async with AsyncClient(node.address) as standby:
+            waiting = asyncio.create_task(standby.lock("standby/lock").__aenter__())
+            await asyncio.sleep(0.5)
+            file.unlink()
+            await until(lambda: logged(caplog, "WARNING", "cannot be read"))
+            # This ends the blocking query that began while the file existed.
+            await holder.kv.put("standby/lock", "changed")
+            await asyncio.sleep(0.3)
+            assert [] == logged(caplog, "INFO")
+            file.write_text("secret")
+            await until(lambda: logged(caplog, "INFO", "has recovered"))
+        with pytest.raises(RuntimeError, match="was closed"):
+            await waiting
