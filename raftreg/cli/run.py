@@ -344,6 +344,8 @@ class Registration:
                 return _MISSING
             record = response.table()
             for name, value in values.items():
+                if name == "Tags" and record.get("EnableTagOverride"):
+                    continue  # Another program manages the tags.
                 # Tags and Meta may be null or empty.
                 if (record.get(name) or None) != (value or None):
                     return f"the catalog had another value for {name} of {service_id}"

@@ -158,6 +158,19 @@ def test_restored_record_of_an_earlier_run_is_replaced(capsys, change, is_sideca
     assert 1 == capsys.readouterr().err.count(" again, because")
 
 
+def test_tags_that_another_program_may_override_are_kept():
+    instance = Instance("web", "web-1", "192.0.2.7", 80, ("a",))
+    passing = LocalProbeResult("passing", "")
+    with DevNode() as node:
+        client = Client(parse_node(node.address))
+        registration = Registration(client, instance)
+        registration.report(passing)
+        overridden = {"Tags": ["primary"], "EnableTagOverride": True}
+        client.put("/v1/agent/service/register", instance.definition("passing") | overridden)
+        registration.report(passing)
+        assert ["primary"] == client.get("/v1/agent/service/web-1").json()["Tags"]
+
+
 def test_unhealthy_instance_is_registered_with_the_reason(tmp_path, nodes):
 
     def outputs():
