@@ -20,7 +20,6 @@ from raftreg.api.responses import empty_response, json_response
 from raftreg.api.schema.acl import decoded
 from raftreg.api.schema.decode import STRING, Object
 from raftreg.api.schema.encode import Json
-from raftreg.duties import moves
 from raftreg.errors import Refused
 from raftreg.formats.addresses import Address, parse_address
 from raftreg.http.message import Request, Response, text_response
@@ -31,8 +30,8 @@ from raftreg.runtime.logs import Tap
 from raftreg.state.commands import Deregister, Move, Rehome
 from raftreg.state.outages import outage_of
 from raftreg.state.placement import MOVED_MAX
-from raftreg.state.queries import NodeChecks, ServiceNodes
-from raftreg.versions import CONSUL, MEMBER_GRACE
+from raftreg.state.queries import NodeChecks, NodeServices, ServiceNodes
+from raftreg.versions import CONSUL, LOCAL_INSTANCES
 
 # --- Join, leave and force-leave: Consul's Serf operations, mapped to Raft membership changes
 
@@ -116,24 +115,25 @@ async def _forget(context: ApiContext, name: str, status: Status) -> bool:
     for node, service in rows:
         if node.name.lower() == name.lower() and HTTP_META in (service.meta or {}):
             needed = RequiredPermission("operator", "write", "")
-            await _move_instances(context, node.name, status.name, needed)
+            await _move_instances(context, node.name, status, needed)
             await write_step(context.registry, Deregister(node.name), needed)
             return True
     return False
 
 
-async def _move_instances(context: ApiContext, source: str, target: str, needed: RequiredPermission) -> None:
+async def _move_instances(
+    context: ApiContext, source: str, status: Status, needed: RequiredPermission
+) -> None:
     """Move an ex-member's instances, except those that depend on its machine: elsewhere they would pass."""
-    state = context.registry.state
-    if state.level < MEMBER_GRACE:
-        # The nodes of older releases know only Rehome, which cannot leave an instance behind.
-        while (await write_step(context.registry, Rehome(source, target), needed)).value:
+    if context.registry.state.level < LOCAL_INSTANCES:
+        # Below that level, neither command leaves such an instance behind.
+        while (await write_step(context.registry, Rehome(source, status.name), needed)).value:
             pass
-    elif host := state.catalog.host(source):
-        service_ids = tuple(service_id for _, service_id in await moves.plan((host,)))
-        for begin in range(0, len(service_ids), MOVED_MAX):
-            batch = service_ids[begin : begin + MOVED_MAX]
-            await write_step(context.registry, Move(source, target, batch), needed)
+    elif found := context.registry.whole.local(NodeServices(source)).value:
+        _, services = found
+        for begin in range(0, len(services), MOVED_MAX):
+            batch = tuple(service.id for service in services[begin : begin + MOVED_MAX])
+            await write_step(context.registry, Move(source, status.name, batch), needed)
 
 
 # --- /v1/agent/monitor

@@ -142,10 +142,11 @@ async def _critical_checks(context: ApiContext) -> list[dict[str, object]]:
     found = context.registry.local(StateChecks("critical")).value
     rows = []
     for count, (node, check) in enumerate(found, 1):
-        host = context.registry.state.catalog.host(node.name)
+        state = context.registry.state
+        host = state.catalog.host(node.name)
         since = None if host is None else host.since.get(check.id)
         if since is not None:
-            since = context.registry.state.times.corrected(since)
+            since = state.times.corrected(since)
             after_s = check.probe.deregister_after_s if check.probe else 0.0
             rows.append((since / 1000, node.name, check.id, check.service_name, after_s))
         if count % _AT_ONCE == 0:
