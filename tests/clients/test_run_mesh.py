@@ -213,4 +213,5 @@ def test_an_instance_whose_certificate_has_expired_is_unhealthy(tmp_path):
                 lambda: "certificate has expired" in mesh.send("GET", "/v1/health/checks/db").text,
                 90,
             )
-            assert [] == mesh.get("/v1/health/connect/db?passing")
+            # The sidecar follows the instance through an alias check, which is a later write.
+            wait_until("the sidecar is critical", lambda: mesh.get("/v1/health/connect/db?passing") == [], 10)
