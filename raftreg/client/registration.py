@@ -72,6 +72,7 @@ class InstanceSpec:
         if self.ready is not None and not callable(self.ready):
             raise TypeError(f"`ready` must be a function, not {type(self.ready).__name__}")
         object.__setattr__(self, "service", plain_text(self.service))
+        object.__setattr__(self, "address", plain_text(self.address))
         # A string is a sequence too, but its letters are not what the caller means.
         is_one_tag = isinstance(self.tags, str) and self.tags != ""
         object.__setattr__(self, "tags", (self.tags,) if is_one_tag else tuple(self.tags or ()))
@@ -341,6 +342,9 @@ class RegisteredProgram:
             with contextlib.suppress(OSError, TimeoutError):
                 async with asyncio.timeout(1.0):
                     _, writer = await asyncio.open_connection(host, self._spec.port)
+                # A worker that is forked now inherits the socket, so closing alone would leave the connection open.
+                with contextlib.suppress(OSError):
+                    writer.write_eof()
                 writer.close()
                 return True
         return False

@@ -398,13 +398,15 @@ async def test_a_task_cannot_block_its_loop_to_wait_for_another_task(node):
 
 
 def test_a_member_of_a_string_enum_stands_for_its_value_as_a_key_and_as_a_service(node):
-    names = Enum("Name", {"KEY": "enum/key", "SERVICE": "enum-service"}, type=str)
+    names = Enum("Name", {"KEY": "enum/key", "SERVICE": "enum-service", "HOST": "127.0.0.1"}, type=str)
     with Client(node.address) as registry, socket.create_server(("127.0.0.1", 0)) as listener:
         registry.kv.put(names.KEY, "value")
         assert b"value" == registry.kv.get("enum/key").value
         assert ["enum/key"] == [entry.key for entry in registry.kv.list(names.KEY)]
-        with registry.registered(names.SERVICE, port=listener.getsockname()[1], drain=0) as me:
-            assert me.id.startswith("enum-service-")
+        with registry.registered(
+            names.SERVICE, address=names.HOST, port=listener.getsockname()[1], drain=0
+        ) as me:
+            assert me.id.startswith("enum-service-127.0.0.1-")
             assert [me.id] == [one.id for one in registry.lookup(names.SERVICE)]
 
 

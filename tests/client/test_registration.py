@@ -32,6 +32,24 @@ def free_port():
         return probe.getsockname()[1]
 
 
+def test_port_probe_ends_although_a_forked_worker_inherits_its_socket(registry, monkeypatch):
+    inherited = []
+    open_connection = asyncio.open_connection
+
+    async def open_and_inherit(*address):
+        reader, writer = await open_connection(*address)
+        inherited.append(writer.get_extra_info("socket").dup())
+        return reader, writer
+
+    monkeypatch.setattr(asyncio, "open_connection", open_and_inherit)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        with registry.registered("probed", port=listener.getsockname()[1], drain=0):
+            probe, _ = listener.accept()
+        with probe, inherited[0]:
+            probe.settimeout(5)
+            assert b"" == probe.recv(1)
+
+
 def test_instance_is_registered_on_listen_and_deregistered_on_exit(registry):
     with Program() as program:
         context = registry.registered(

@@ -89,7 +89,8 @@ def test_registration_replaces_the_restored_record_of_an_earlier_run(monkeypatch
             requests = registry.stats.requests
             eventually(lambda: registry.stats.requests > requests + 2)
             node._ask("PUT", "/v1/snapshot", backup)
-            eventually(lambda: [("v2",)] == [one.tags for one in registry.lookup("shop", max_age=0).all])
+            eventually(lambda: registry.lookup("shop", tag="v2", max_age=0))
+            assert () == registry.lookup("shop", tag="v1").all
 
 
 def test_identity_keeps_its_intentions_and_takes_the_new_certificate():
