@@ -31,7 +31,7 @@ class _Block(NamedTuple):
     lock: Lock
     pid: int
     thread: int
-    generator: FrameType | None  # the frame of the generator that contains the `with` statement, if one does
+    generator: FrameType | None  # the frame of the generator that has entered the block, if one has
 
 
 # The blocks around the running code. The thread alone does not identify a caller: FastAPI enters a dependency in a
@@ -61,7 +61,7 @@ class BlockingLock(ContextDecorator):
             # Ctrl-C or a gevent timeout may have arrived just as the acquisition succeeded.
             shared_loop_thread().run(lock._abandon())
             raise
-        block = _Block(lock, os.getpid(), threading.get_ident(), _if_generator(_application_frame()))
+        block = _Block(lock, os.getpid(), threading.get_ident(), _calling_generator())
         self._blocks.append(block)
         # A block that another thread has left is still listed in this context.
         still_open = [other for other in _enclosing.get() if other.lock._task is not None]
@@ -71,7 +71,7 @@ class BlockingLock(ContextDecorator):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        block = self._ending_block(_application_frame())
+        block = self._ending_block(_calling_generator())
         if block is None or block.pid != os.getpid():
             return  # This is a forked child, and the lock belongs to its parent.
         self._blocks.remove(block)
@@ -82,11 +82,11 @@ class BlockingLock(ContextDecorator):
             shared_loop_thread().run(block.lock._abandon())
             raise
 
-    def _ending_block(self, frame: FrameType) -> _Block | None:
-        """Return the block that the code in `frame` is leaving."""
+    def _ending_block(self, generator: FrameType | None) -> _Block | None:
+        """Return the block that the caller is leaving."""
         # FastAPI resumes a dependency in any thread and in a new context, so only the generator identifies its block.
         for block in self._blocks.copy():
-            if block.generator is frame:
+            if generator is not None and block.generator is generator:
                 return block
         # If the caller is still unknown, ending the oldest block never takes the lock from a newer holder.
         return self._own_block() or next(iter(self._blocks_of_process()), None)
@@ -104,14 +104,12 @@ class BlockingLock(ContextDecorator):
         return [block for block in self._blocks.copy() if block.pid == os.getpid()]
 
 
-def _application_frame() -> FrameType:
-    """Return the frame that has called `__enter__` or `__exit__`, directly or through an `ExitStack`."""
-    frame = sys._getframe(2)
-    while frame.f_globals.get("__name__") == "contextlib" and frame.f_back is not None:
+def _calling_generator() -> FrameType | None:
+    """Return the frame of the nearest generator among the callers, which may use an `ExitStack` or a helper.
+
+    Any other frame may be that of a pool thread, which serves many callers.
+    """
+    frame: FrameType | None = sys._getframe()
+    while frame is not None and not frame.f_code.co_flags & inspect.CO_GENERATOR:
         frame = frame.f_back
     return frame
-
-
-def _if_generator(frame: FrameType) -> FrameType | None:
-    """Return the frame if it is a generator's. Any other may be that of a pool thread, which serves many callers."""
-    return frame if frame.f_code.co_flags & inspect.CO_GENERATOR else None

@@ -337,7 +337,15 @@ def dependency_with_exit_stack(manager):
         yield stack.enter_context(manager)
 
 
-@pytest.mark.parametrize("dependency", [plain_dependency, dependency_with_exit_stack])
+def dependency_with_helper(manager):
+    def enter(stack):
+        return stack.enter_context(manager)
+
+    with ExitStack() as stack:
+        yield enter(stack)
+
+
+@pytest.mark.parametrize("dependency", [plain_dependency, dependency_with_exit_stack, dependency_with_helper])
 def test_only_the_request_that_lost_the_lock_fails_when_the_next_one_ends_first(node, dependency):
     with Client(node.address) as registry:
         manager = registry.lock("lock/overtaken")
