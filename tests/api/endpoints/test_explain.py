@@ -52,6 +52,14 @@ async def test_each_cause_is_reported_with_a_remedy(node: Node):
 
 
 @async_test(run)
+async def test_the_remedy_for_an_alias_check_is_about_its_target(node: Node):
+    await _add(node, "1", "critical", probe=Probe("alias", options={"AliasService": "db-1"}))
+    (instance,) = (await node.get("/v1/raftreg/explain/web")).json["Instances"]
+    (reason,) = instance["Reasons"]
+    assert "the target of this alias check must be registered and passing" == reason["Back"]
+
+
+@async_test(run)
 async def test_failed_node_makes_its_instances_unhealthy(node: Node):
     await _add(node, "1", "passing")
     await node.registry.write(CheckUpdate("n1", "serfHealth", "critical", "Agent not live or unreachable"))

@@ -292,6 +292,8 @@ def _cause(check: Check) -> tuple[str, str]:
         )
     if probe is None:
         return "api", "the client that registered this check must set it to passing"
+    if probe.kind == "alias":
+        return "probe", "the target of this alias check must be registered and passing"
     if probe.kind != "ttl":
         times = max(1, probe.success_before_passing)
         interval_text = f" every {format_duration(probe.interval_s)}" if probe.interval_s else ""
