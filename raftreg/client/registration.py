@@ -274,6 +274,8 @@ class RegisteredProgram:
                 self._report(error)
             started.set_result(None)
             if self.registered:
+                with contextlib.suppress(RaftregError):  # The heartbeats report a failure.
+                    await self._restores.was_restored()  # records what later checks compare with
                 await self._pause()
             while not self._finished.is_set():
                 try:
