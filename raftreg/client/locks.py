@@ -69,6 +69,8 @@ class Lock:
         self._wait_s = wait_s
         self._timeout_s = timeout_s
         self._state = WatchState(f"lock {self.key}", self._clock)
+        # The synchronous client makes a Lock for each block, and gives those of one `BlockingLock` the same turn.
+        self._turn: asyncio.Lock | None = None
         self._reset()
 
     def _reset(self) -> None:
@@ -122,6 +124,7 @@ class Lock:
         deadline = None if self._wait_s is None else asyncio.get_running_loop().time() + self._wait_s
         await self._lock_mutex(deadline)
         try:
+            await self._wait_for_turn(deadline)
             self._on_exit.enter_context(self._requests.watches.including(self._state))
             # The first attempt has no deadline, so that `wait=0` can succeed.
             if not await self._first_attempt():
@@ -170,6 +173,17 @@ class Lock:
         self._task = task
         self._earlier_cancellations = task.cancelling()
         self._has_cancelled_task = False
+
+    async def _wait_for_turn(self, deadline: float | None) -> None:
+        """Wait for the other threads that use the same synchronous lock."""
+        if self._turn is None:
+            return
+        try:
+            async with asyncio.timeout_at(deadline):
+                await self._turn.acquire()
+        except TimeoutError:
+            raise Busy(self.key, "another thread of this program") from None
+        self._on_exit.callback(self._turn.release)
 
     async def _first_attempt(self) -> bool:
         """Unlike later attempts, this one passes its errors to the caller, who may have a request to respond to."""

@@ -5,7 +5,6 @@ import json
 import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
 from contextvars import Context
 from dataclasses import dataclass
 from enum import Enum
@@ -315,49 +314,30 @@ def test_a_pool_thread_that_has_entered_for_one_request_may_wait_for_the_next(no
         assert registry.kv.get("lock/dependency") is None
 
 
-def test_a_request_that_lost_the_lock_does_not_release_it_for_the_next_one(node):
+def test_the_next_request_waits_for_one_that_has_lost_the_shared_lock(node):
+    """Each step runs in a new context, as FastAPI runs those of a dependency."""
     with Client(node.address) as registry, ThreadPoolExecutor(1) as pool:
         manager = registry.lock("lock/next-request")
-        pool.submit(Context().run, manager.__enter__).result()
+        lost = Context().run(manager.__enter__)
         registry.kv.delete("lock/next-request")
-        second = Context().run(manager.__enter__)
-        with suppress(LockLost):  # The first request ends in the thread in which the second began.
-            Context().run(manager.__exit__, None, None, None)
-        assert second.held
-        Context().run(manager.__exit__, None, None, None)
-
-
-def plain_dependency(manager):
-    with manager as lock:
-        yield lock
-
-
-def dependency_with_exit_stack(manager):
-    with ExitStack() as stack:
-        yield stack.enter_context(manager)
-
-
-def dependency_with_helper(manager):
-    def enter(stack):
-        return stack.enter_context(manager)
-
-    with ExitStack() as stack:
-        yield enter(stack)
-
-
-@pytest.mark.parametrize("dependency", [plain_dependency, dependency_with_exit_stack, dependency_with_helper])
-def test_only_the_request_that_lost_the_lock_fails_when_the_next_one_ends_first(node, dependency):
-    with Client(node.address) as registry:
-        manager = registry.lock("lock/overtaken")
-        slow, quick = dependency(manager), dependency(manager)
-        lost = Context().run(next, slow)
-        registry.kv.delete("lock/overtaken")
-        Context().run(next, quick)
         wait_until("the loss", lambda: not lost.held)
-        Context().run(next, quick, None)
-        assert registry.kv.get("lock/overtaken") is None
+        entering = pool.submit(Context().run, manager.__enter__)
+        with pytest.raises(TimeoutError):
+            entering.result(timeout=0.3)
         with pytest.raises(LockLost):
-            Context().run(next, slow, None)
+            Context().run(manager.__exit__, None, None, None)
+        assert entering.result(timeout=30).held
+        Context().run(manager.__exit__, None, None, None)
+        assert registry.kv.get("lock/next-request") is None
+
+
+def test_a_thread_that_waits_for_its_turn_gives_up_at_its_deadline(node):
+    with Client(node.address) as registry, ThreadPoolExecutor(1) as pool:
+        manager = registry.lock("lock/turn", wait=0.1)
+        with manager, pytest.raises(Busy, match="another thread of this program"):
+            pool.submit(manager.__enter__).result()
+        with manager as lock:
+            assert lock.held
 
 
 def test_an_interruption_while_the_acquisition_is_submitted_ends_the_wait(node, monkeypatch):
