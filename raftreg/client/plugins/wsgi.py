@@ -1,7 +1,11 @@
 """For Flask, Django and others: `app.wsgi_app = plugins.wsgi.registered(app.wsgi_app, "order", port=8080)`."""
 
 import atexit
+import functools
+import logging
 import os
+import signal
+import sys
 from contextlib import ExitStack
 from typing import TypeVar, Unpack
 
@@ -16,6 +20,8 @@ from raftreg.client.shutdown import stopping
 from raftreg.client.sync import Client, entered_on_loop
 
 __all__ = ["registered"]
+
+log = logging.getLogger("raftreg.client")
 
 App = TypeVar("App")
 
@@ -50,7 +56,23 @@ def registered(
         registration.start()
         # With `--preload`, gunicorn has installed its signal handlers by the first fork.
         os.register_at_fork(after_in_parent=stopping.come_first)
+        os.register_at_fork(after_in_parent=_warn_if_master_blocks_greenlets)
     return app
+
+
+@functools.cache  # Only the first fork warns.
+def _warn_if_master_blocks_greenlets() -> None:
+    """Warn if the client's loop is a greenlet, and gunicorn's master waits in a queue that gevent has not patched."""
+    monkey = sys.modules.get("gevent.monkey")
+    if monkey is None or not monkey.is_module_patched("threading"):
+        return
+    # In the master, this handler is a method of gunicorn's arbiter. Other handlers lack these attributes.
+    arbiter = getattr(signal.getsignal(signal.SIGHUP), "__self__", None)
+    if isinstance(getattr(arbiter, "SIG_QUEUE", None), monkey.get_original("queue", "SimpleQueue")):
+        log.warning(
+            "gevent has patched gunicorn's master process too late, so it sends no heartbeats and ignores SIGTERM. "
+            "Put `from gevent import monkey; monkey.patch_all()` at the top of gunicorn.conf.py, or remove --preload."
+        )
 
 
 class _Registration:
