@@ -82,10 +82,15 @@ class BlockingLock(ContextDecorator):
             return  # This is a forked child, and the lock belongs to its parent.
         self._block = None  # before the release, which admits the next thread
         _enclosing.set(tuple(other for other in _enclosing.get() if other is not block))
+        loop_thread = shared_loop_thread()
+        if loop_thread.is_current:
+            # The garbage collector is closing an abandoned generator, and this thread cannot wait for its own loop.
+            loop_thread.submit(block.lock.__aexit__(kind, error, trace))
+            return
         try:
-            shared_loop_thread().run(block.lock.__aexit__(kind, error, trace))
+            loop_thread.run(block.lock.__aexit__(kind, error, trace))
         except BaseException:
-            shared_loop_thread().run(block.lock._abandon())
+            loop_thread.run(block.lock._abandon())
             raise
 
     def _is_caller_inside(self) -> bool:

@@ -15,7 +15,7 @@ import pytest
 
 from raftreg.client import AsyncClient, Busy, Client, LockLost, Unavailable
 from raftreg.client.lock_keys import LOCK_FLAG, SEMAPHORE_FLAG
-from raftreg.client.loop_thread import LoopThread
+from raftreg.client.loop_thread import LoopThread, shared_loop_thread
 from raftreg.errors import Refused
 from tests.e2e.cluster import request, wait_until
 
@@ -336,6 +336,22 @@ def test_a_thread_that_waits_for_its_turn_gives_up_at_its_deadline(node):
         manager = registry.lock("lock/turn", wait=0.1)
         with manager, pytest.raises(Busy, match="another thread of this program"):
             pool.submit(manager.__enter__).result()
+        with manager as lock:
+            assert lock.held
+
+
+def test_an_abandoned_generator_releases_its_lock_in_the_clients_own_thread(node):
+    """The garbage collector closes a generator in any thread, for example after a download was interrupted."""
+
+    def download(manager):
+        with manager:
+            yield
+
+    with Client(node.address) as registry:
+        manager = registry.lock("lock/abandoned", wait=10)
+        abandoned = download(manager)
+        Context().run(next, abandoned)
+        shared_loop_thread().call_soon(abandoned.close)
         with manager as lock:
             assert lock.held
 
