@@ -122,12 +122,19 @@ class Lock:
 
     async def _enter(self) -> None:
         deadline = None if self._wait_s is None else asyncio.get_running_loop().time() + self._wait_s
+        is_queued = self._mutex.locked() or (self._turn is not None and self._turn.locked())
         await self._lock_mutex(deadline)
         try:
             await self._wait_for_turn(deadline)
             self._on_exit.enter_context(self._requests.watches.including(self._state))
-            # The first attempt has no deadline, so that `wait=0` can succeed.
-            if not await self._first_attempt():
+            try:
+                # The first attempt has no deadline, so that `wait=0` can succeed.
+                is_held = await self._first_attempt()
+            except RaftregError:
+                if not is_queued:
+                    raise
+                is_held = False  # A caller that was already waiting goes on waiting through an outage.
+            if not is_held:
                 await self._acquire_by(deadline)
         except BaseException:
             await self._exit(_RELEASE_S)

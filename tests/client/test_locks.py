@@ -331,6 +331,24 @@ def test_the_next_request_waits_for_one_that_has_lost_the_shared_lock(node):
         assert registry.kv.get("lock/next-request") is None
 
 
+async def test_a_task_that_waits_for_its_turn_goes_on_waiting_if_its_first_request_fails(node, monkeypatch):
+    async def fail_once():
+        monkeypatch.undo()
+        raise Unavailable("PUT /v1/session/create", 5, ())
+
+    async def enter(lock):
+        async with lock:
+            return lock.held
+
+    async with AsyncClient(node.address) as registry:
+        lock = registry.lock("lock/queued")
+        async with lock:
+            waiting = asyncio.create_task(enter(lock))
+            await asyncio.sleep(0)
+            monkeypatch.setattr(lock, "_attempt", fail_once)
+        assert await waiting
+
+
 def test_a_thread_that_waits_for_its_turn_gives_up_at_its_deadline(node):
     with Client(node.address) as registry, ThreadPoolExecutor(1) as pool:
         manager = registry.lock("lock/turn", wait=0.1)
