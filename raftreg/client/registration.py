@@ -310,7 +310,7 @@ class RegisteredProgram:
             await self._readiness.update()
             await self._beat()
         if self.registered and await self._restores.was_restored():
-            log.info("The registry was restored or replaced, so %s is registered again.", self.id)
+            log.debug("The registry was restored or replaced, so %s is registered again.", self.id)
             self.registered = False
         if not self.registered:
             await self._find_address()
