@@ -4,13 +4,13 @@ import asyncio
 import json
 import logging
 import os
-from collections.abc import Coroutine
 from contextlib import ExitStack, aclosing, suppress
 from numbers import Real
 from types import TracebackType
-from typing import Any, Final, Self
+from typing import Final, Literal, Self
 
 from raftreg.client.blocking_queries import REJECTION_GRACE_S, responses
+from raftreg.client.blocks import run_to_completion
 from raftreg.client.errors import Busy, LockLost
 from raftreg.client.failover import RegistryRequest
 from raftreg.client.kv import entry_of
@@ -52,6 +52,44 @@ def check_lock_arguments(key: object, ttl: object, wait: object = None) -> None:
         raise ValueError(f"`wait` must be a number of seconds, or None for no limit, not {wait!r}")
 
 
+class Turns:
+    """Admits the tasks or threads that share one lock object, one at a time."""
+
+    def __init__(self, caller: Literal["task", "thread"]) -> None:
+        self._caller = caller
+        self._mutex = asyncio.Lock()
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._current: Lock | None = None
+
+    @property
+    def is_taken(self) -> bool:
+        return self._mutex.locked()
+
+    async def take(self, lock: "Lock", deadline: float | None) -> None:
+        """Wait for the previous turns to end. Raises Busy at the deadline."""
+        loop = asyncio.get_running_loop()
+        if self._loop is not loop:
+            if self.is_taken:
+                raise RuntimeError(f'this object for the lock "{lock.key}" is in use in another event loop')
+            self._mutex = asyncio.Lock()
+            self._loop = loop
+        try:
+            async with asyncio.timeout_at(deadline):
+                await self._mutex.acquire()
+        except TimeoutError:
+            raise Busy(lock.key, self._describe_holder()) from None
+        self._current = lock
+
+    def end(self) -> None:
+        self._current = None
+        self._mutex.release()
+
+    def _describe_holder(self) -> str:
+        if self._current is not None and self._current._holder is not None:
+            return self._current._holder
+        return f"another {self._caller} of this program"
+
+
 class Lock:
     """A distributed lock, held for the duration of an `async with` block.
 
@@ -69,21 +107,19 @@ class Lock:
         self._wait_s = wait_s
         self._timeout_s = timeout_s
         self._state = WatchState(f"lock {self.key}", self._clock)
-        # The synchronous client makes a Lock for each block, and gives those of one `BlockingLock` the same turn.
-        self._turn: asyncio.Lock | None = None
         self._reset()
 
     def _reset(self) -> None:
         """Begin as an unused lock of this process. What a forked child has inherited belongs to its parent."""
         self._pid = os.getpid()
-        self._mutex = asyncio.Lock()
-        self._mutex_loop: asyncio.AbstractEventLoop | None = None
-        # The other fields belong to `_task`, which holds the mutex from before the acquisition until after the release.
+        # The synchronous client makes a Lock for each block, and gives those of one `BlockingLock` the same turns.
+        self._turns = Turns("task")
+        # The other fields belong to `_task`, whose turn lasts from before the acquisition until after the release.
         self._task: asyncio.Task[object] | None = None
         self._on_exit = ExitStack()
         self._session: LockSession | None = None
         self._token: int | None = None
-        self._holder = ""  # the other program, while this one waits
+        self._holder: str | None = None  # the other program while this one waits; empty if it has no name
         self._earlier_cancellations = 0
         self._has_cancelled_task = False
 
@@ -122,10 +158,9 @@ class Lock:
 
     async def _enter(self) -> None:
         deadline = None if self._wait_s is None else asyncio.get_running_loop().time() + self._wait_s
-        is_queued = self._mutex.locked() or (self._turn is not None and self._turn.locked())
-        await self._lock_mutex(deadline)
+        is_queued = self._turns.is_taken
+        await self._take_turn(deadline)
         try:
-            await self._wait_for_turn(deadline)
             self._on_exit.enter_context(self._requests.watches.including(self._state))
             try:
                 # The first attempt has no deadline, so that `wait=0` can succeed.
@@ -160,37 +195,18 @@ class Lock:
         if error is None or is_own_cancellation:
             raise LockLost(self.key) from error
 
-    async def _lock_mutex(self, deadline: float | None) -> None:
-        """Wait for the other tasks that use this object."""
+    async def _take_turn(self, deadline: float | None) -> None:
+        """Wait for the other tasks or threads that use this object."""
         task = asyncio.current_task()
         assert task is not None
         if task is self._task:
             raise reentry_error(self.key)
-        if self._mutex_loop is not task.get_loop():
-            if self._mutex.locked():
-                raise RuntimeError(f'this object for the lock "{self.key}" is in use in another event loop')
-            self._mutex = asyncio.Lock()
-            self._mutex_loop = task.get_loop()
-        try:
-            async with asyncio.timeout_at(deadline):
-                await self._mutex.acquire()
-        except TimeoutError:
-            raise Busy(self.key, "another task of this program" if self.held else self._holder) from None
-        self._on_exit.callback(self._mutex.release)
+        await self._turns.take(self, deadline)
+        self._on_exit.callback(self._turns.end)
         self._task = task
+        self._holder = None
         self._earlier_cancellations = task.cancelling()
         self._has_cancelled_task = False
-
-    async def _wait_for_turn(self, deadline: float | None) -> None:
-        """Wait for the other threads that use the same synchronous lock."""
-        if self._turn is None:
-            return
-        try:
-            async with asyncio.timeout_at(deadline):
-                await self._turn.acquire()
-        except TimeoutError:
-            raise Busy(self.key, "another thread of this program") from None
-        self._on_exit.callback(self._turn.release)
 
     async def _first_attempt(self) -> bool:
         """Unlike later attempts, this one passes its errors to the caller, who may have a request to respond to."""
@@ -213,7 +229,7 @@ class Lock:
                         self._state.fail(error, grace_s=REJECTION_GRACE_S)
                         await self._requests.watches.pause()
         except TimeoutError:
-            raise Busy(self.key, self._holder) from None
+            raise Busy(self.key, self._holder or "") from None
 
     async def _wait_until_free(self) -> None:
         request = RegistryRequest("GET", f"/v1/kv/{self.key}", accept=(200, 404))
@@ -246,6 +262,7 @@ class Lock:
             self._state.confirm()
             return False
         self._token = entry.modify_index
+        self._holder = None
         self._state.confirm()
         session.monitor(entry.modify_index, self._on_loss)
         return True
@@ -295,17 +312,6 @@ class Lock:
         log.error("%s", text)
         self._state.fail_without_warning(text)
 
-    async def _abandon(self) -> None:
-        """Finish the release after the synchronous client was interrupted while it entered or left the block."""
-        # An interruption that comes while the caller submits the acquisition leaves it running.
-        if self._task is not None and self._task.cancel():
-            await asyncio.wait([self._task])
-        if self._token is not None:
-            await self._exit(_RELEASE_S)
-        # A cancelled task holds the mutex until it has released the lock.
-        await self._mutex.acquire()
-        self._mutex.release()
-
     async def _exit(self, timeout_s: float) -> None:
         """Release the lock, and admit the next task."""
         session = self._session
@@ -317,7 +323,7 @@ class Lock:
             if session is not None:
                 session.stop()
                 if session.id and self._pid == os.getpid():
-                    await _run_to_completion(self._release(session.id, timeout_s))
+                    await run_to_completion(self._release(session.id, timeout_s))
 
     async def _release(self, session_id: str, timeout_s: float) -> None:
         """Remove the key if it is only a lock. Then destroy the session, which releases any other key."""
@@ -358,17 +364,3 @@ def reentry_error(key: str) -> RuntimeError:
     return RuntimeError(
         f'the lock "{key}" is not reentrant: remove the inner `with`, which would wait forever'
     )
-
-
-async def _run_to_completion(work: Coroutine[Any, Any, None]) -> None:
-    """Postpone cancellations until the work is done. One `shield` is not enough, since anyio cancels every await."""
-    task = asyncio.create_task(work)
-    cancellation: asyncio.CancelledError | None = None
-    while not task.done():
-        try:
-            await asyncio.wait([task])
-        except asyncio.CancelledError as error:
-            cancellation = error
-    if cancellation is not None:
-        raise cancellation
-    task.result()

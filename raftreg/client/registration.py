@@ -15,6 +15,7 @@ from types import TracebackType
 from typing import Any, Final, Protocol, Self
 
 from raftreg.client.blocking_queries import REJECTION_GRACE_S, barrier_request, missing_permissions
+from raftreg.client.blocks import run_to_completion
 from raftreg.client.discovery import Lookups
 from raftreg.client.errors import Unavailable, Unknown
 from raftreg.client.failover import RegistryRequest
@@ -38,7 +39,8 @@ _DEREGISTER_S: Final = 2.0  # timeout for deregistration; after that the TTL exp
 _STARTUP_TTL_S: Final = 30.0  # TTL while a replacement worker loads; the server queues connections meanwhile
 _DEREGISTER_AFTER: Final = "1m"  # An instance without heartbeats is removed after this time.
 _RESTORE_CHECK_S: Final = 15.0  # the least time between two checks for a restore
-# A restore raises all indexes by a million. Mistaking a busy cluster for one only repeats the registration.
+# Half of `raftreg.state.restore.RESERVE`, by which a restore raises all indexes.
+# Mistaking a busy cluster for a restored one only repeats the registration.
 _RESTORE_JUMP: Final = 500_000
 _LOOPBACK: Final = "127.0.0.1"
 _WILDCARD_ADDRESSES: Final = ("0.0.0.0", "::", "[::]")
@@ -216,7 +218,7 @@ class RegisteredProgram:
         is_first = self._leaving is None
         if self._leaving is None:
             self._leaving = asyncio.create_task(self._deregister(told), name=f"raftreg: {self.id} ends")
-        was_registered = await asyncio.shield(self._leaving)
+        was_registered = await run_to_completion(self._leaving)
         # Without a signal, a worker's server has stopped serving already, so there is nothing to drain.
         if is_first and was_registered and (told or self._worker is None):
             await asyncio.sleep(float(self._spec.drain))

@@ -7,6 +7,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
+from raftreg.client.blocks import entered_on_loop
 from raftreg.client.calls import Balancer, ChosenInstance, InstanceCall, check_identity
 from raftreg.client.client import AsyncClient
 from raftreg.client.config import FollowedSettings
@@ -91,23 +92,6 @@ def entered(
             yield value
 
     return enter
-
-
-@contextmanager
-def entered_on_loop(manager: AbstractAsyncContextManager[T]) -> Iterator[T]:
-    """Enter and exit a context manager on the background loop. A forked child leaves the exit to its parent."""
-    loop_thread = shared_loop_thread()
-    value = loop_thread.run(manager.__aenter__())
-    try:
-        yield value
-    except BaseException as error:
-        if not loop_thread.is_usable:
-            raise
-        if not loop_thread.run(manager.__aexit__(type(error), error, error.__traceback__)):
-            raise
-    else:
-        if loop_thread.is_usable:
-            loop_thread.run(manager.__aexit__(None, None, None))
 
 
 def iterated(
@@ -348,8 +332,8 @@ class Client(Blocking):
         """
         check_synchronous(ready)
         spec = InstanceSpec(service, port, address, tags, meta or {}, weight, ttl, drain, required, ready)
-        stopping.come_first(without_handler=True)
         try:
+            stopping.come_first(without_handler=True)
             with entered_on_loop(self._wrapped()._registered_program(spec)) as program:
                 yield BlockingRegistration(program)
         finally:

@@ -10,8 +10,8 @@ from contextvars import ContextVar
 from types import TracebackType
 from typing import Any, NamedTuple, TypeVar
 
-from raftreg.client.locks import Lock, reentry_error
-from raftreg.client.loop_thread import LoopThread, shared_loop_thread
+from raftreg.client.blocks import LoopBlock
+from raftreg.client.locks import Lock, Turns, reentry_error
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
@@ -25,9 +25,9 @@ def check_runs_when_called(function: Callable[..., object]) -> None:
 
 
 class _Block(NamedTuple):
-    """A `with` block that has been entered."""
+    """A `with` block and its caller."""
 
-    lock: Lock
+    on_loop: LoopBlock[Lock]
     pid: int
     thread: int
 
@@ -47,9 +47,7 @@ class BlockingLock(ContextDecorator):
     def __init__(self, new_lock: Callable[[], Lock]) -> None:
         self._new_lock = new_lock
         self._block: _Block | None = None
-        self._turns: dict[
-            LoopThread, asyncio.Lock
-        ] = {}  # A forked child has another loop, and starts afresh.
+        self._turns: dict[int, Turns] = {}  # by process ID, so that a forked child starts afresh
 
     def __call__(self, function: Function) -> Function:
         """Decorate a function, so that each call holds the lock."""
@@ -60,38 +58,37 @@ class BlockingLock(ContextDecorator):
         lock = self._new_lock()
         if self._is_caller_inside():
             raise reentry_error(lock.key)
-        loop_thread = shared_loop_thread()
-        lock._turn = self._turns.setdefault(loop_thread, asyncio.Lock())
+        lock._turns = self._turns.setdefault(os.getpid(), Turns("thread"))
+        block = _Block(on_loop=LoopBlock(lock), pid=os.getpid(), thread=threading.get_ident())
         try:
-            loop_thread.run(lock.__aenter__())
-        except BaseException:
-            # Ctrl-C or a gevent timeout may have arrived just as the acquisition succeeded.
-            loop_thread.run(lock._abandon())
+            block.on_loop.enter()
+            self._block = block
+            # A block that another thread has left is still listed in this context.
+            still_open = [other for other in _enclosing.get() if other.on_loop.is_open]
+            _enclosing.set((*still_open, block))
+        except BaseException as error:
+            self._leave(block, error)
             raise
-        block = self._block = _Block(lock, os.getpid(), threading.get_ident())
-        # A block that another thread has left is still listed in this context.
-        still_open = [other for other in _enclosing.get() if other.lock._task is not None]
-        _enclosing.set((*still_open, block))
         return lock
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         block = self._block
-        if block is None or block.pid != os.getpid():
-            return  # This is a forked child, and the lock belongs to its parent.
-        self._block = None  # before the release, which admits the next thread
-        _enclosing.set(tuple(other for other in _enclosing.get() if other is not block))
-        loop_thread = shared_loop_thread()
-        if loop_thread.is_current:
-            # The garbage collector is closing an abandoned generator, and this thread cannot wait for its own loop.
-            loop_thread.submit(block.lock.__aexit__(kind, error, trace))
-            return
+        if block is None:
+            return  # This is a forked child, which has used the object inside its parent's block.
         try:
-            loop_thread.run(block.lock.__aexit__(kind, error, trace))
-        except BaseException:
-            loop_thread.run(block.lock._abandon())
+            self._leave(block, error)
+        except BaseException as interruption:
+            self._leave(block, interruption)
             raise
+
+    def _leave(self, block: _Block, error: BaseException | None) -> None:
+        """End the block. `LoopBlock` explains why this is repeated after an exception."""
+        if self._block is block:
+            self._block = None  # before the release, which admits the next thread
+        _enclosing.set(tuple(other for other in _enclosing.get() if other is not block))
+        block.on_loop.leave(error)
 
     def _is_caller_inside(self) -> bool:
         """Return whether the open block could not end while the caller waits for it."""

@@ -10,6 +10,7 @@ from contextlib import ExitStack
 from typing import TypeVar, Unpack
 
 import raftreg.client.uwsgi_hooks as uwsgi_hooks
+from raftreg.client.blocks import entered_on_loop
 from raftreg.client.loop_thread import shared_loop_thread
 from raftreg.client.plugins.instance_ids import declare
 from raftreg.client.plugins.watchdog import Watchdog
@@ -17,7 +18,7 @@ from raftreg.client.plugins.workers import Options, Worker, registered_worker
 from raftreg.client.readiness import check_synchronous
 from raftreg.client.registration import InstanceSpec
 from raftreg.client.shutdown import stopping
-from raftreg.client.sync import Client, entered_on_loop
+from raftreg.client.sync import Client
 
 __all__ = ["registered"]
 
