@@ -131,6 +131,8 @@ def describe_failure(cause: Exception | str) -> str:
     """Return the cause and its remedy. A text, and an error of another type than those below, must name its own."""
     text = redact(str(cause)).rstrip(".")
     if isinstance(cause, Unavailable | Unknown):
+        if any("returned 429" in attempt.why for attempt in cause.tries):
+            return f"{text}."  # A node is reachable, and its response names the limit and the remedy.
         return f"{text}. Check the addresses and the network, and run `raftreg doctor`."
     if isinstance(cause, Denied):
         return f"{text}. Give the program a valid token with the permission."

@@ -7,7 +7,8 @@ import weakref
 
 import pytest
 
-from raftreg.client import AsyncClient, Client
+from raftreg.client import AsyncClient, Client, Unavailable
+from raftreg.client.supervision import describe_failure
 from raftreg.client.watch import WatchSupervisor
 from raftreg.clock import SystemClock
 from tests.asynchronous import until
@@ -129,3 +130,11 @@ async def test_closed_settings_do_not_pile_up(node):
         settings = await registry.config("closed/", Pool)
         gc.collect()
         assert reference() is None
+
+
+def test_a_rate_limit_is_not_blamed_on_the_network():
+    with DevNode(**{"client-rate": "1"}) as limited, Client(limited.address, timeout=0.5) as registry:
+        registry.kv.get("first")
+        with pytest.raises(Unavailable) as raised:
+            registry.kv.get("second")
+    assert describe_failure(raised.value).endswith("raise the setting client-rate.")
