@@ -23,6 +23,7 @@ class LeaderLock(Lock):
     """A lock that waits through outages from its first attempt, because a candidate has nothing else to do."""
 
     _has_started = False
+    _may_deadlock = False  # A candidate is meant to wait for as long as the leader runs.
 
     async def _first_attempt(self) -> bool:
         if self._has_started:

@@ -79,6 +79,12 @@ class LockSession:
         for task in self._tasks:
             task.cancel()
 
+    async def destroy(self, timeout_s: float) -> None:
+        """Stop, and end the session in the registry, which releases its key."""
+        self.stop()
+        if self.id:
+            await self._requests.send(RegistryRequest("PUT", f"/v1/session/destroy/{self.id}"), timeout_s)
+
     def _remaining_s(self) -> float:
         """Return how long the holder may still rely on the lock. That takes both a renewal and a read of the key."""
         return min(self._renewed_at, self._seen_at) + self._ttl_s * VALID_TTL_RATIO - self._clock.now()

@@ -1,37 +1,82 @@
-"""The tasks that wait for a lock, so that closing their client can interrupt them."""
+"""The tasks that wait for a lock. Closing their client interrupts them, and a holder that blocks them warns."""
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+import logging
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from typing import Final, NamedTuple
+
+log = logging.getLogger("raftreg.client")
+
+_CHECK_INTERVAL_S: Final = 15.0  # it takes two checks to warn, and a problem must be logged within 30 s
+
+
+class _Wait(NamedTuple):
+    key: str
+    may_deadlock: bool
+    timeout: asyncio.Timeout
+    ended: asyncio.Future[None]  # done once the task has left the wait
 
 
 class LockWaiters:
     """All waits for a lock of one client."""
 
     def __init__(self) -> None:
-        # Each future is done once its task has left the wait.
-        self._waits: dict[asyncio.Timeout, asyncio.Future[None]] = {}
+        self._waits: set[_Wait] = set()
 
     @asynccontextmanager
-    async def waiting(self, key: str) -> AsyncIterator[None]:
+    async def waiting(self, key: str, *, may_deadlock: bool) -> AsyncIterator[None]:
         """Run a block that `interrupt` ends with RuntimeError."""
         # Unlike a plain cancellation, a timeout affects only this block, and not the rest of the caller's task.
         timeout = asyncio.timeout(None)
-        self._waits[timeout] = asyncio.get_running_loop().create_future()
+        wait = _Wait(key, may_deadlock, timeout, ended=asyncio.get_running_loop().create_future())
+        self._waits.add(wait)
         try:
             async with timeout:
                 yield
         except TimeoutError:
             raise RuntimeError(f'The client was closed while it waited for the lock "{key}".') from None
         finally:
-            self._waits.pop(timeout).set_result(None)
+            self._waits.remove(wait)
+            wait.ended.set_result(None)
 
     async def interrupt(self) -> None:
-        """End the waits, and return once they have cleaned up. Those of a parent process are on another loop."""
-        loop = asyncio.get_running_loop()
-        waits = {timeout: ended for timeout, ended in self._waits.items() if ended.get_loop() is loop}
-        for timeout in waits:
-            if not timeout.expired():
-                timeout.reschedule(loop.time())
+        """End the waits, and return once they have cleaned up."""
+        waits = self._own_waits()
+        for wait in waits:
+            if not wait.timeout.expired():
+                wait.timeout.reschedule(asyncio.get_running_loop().time())
         if waits:
-            await asyncio.wait(waits.values())
+            await asyncio.wait([wait.ended for wait in waits])
+
+    @contextmanager
+    def holding(self, key: str) -> Iterator[None]:
+        """Warn once if this block keeps other callers of the same client waiting.
+
+        A program that waits for itself keeps renewing the lock, so nothing else would reveal the deadlock.
+        """
+        task = asyncio.create_task(self._warn_if_blocking(key), name=f"raftreg: lock {key}")
+        try:
+            yield
+        finally:
+            task.cancel()
+
+    async def _warn_if_blocking(self, key: str) -> None:
+        blocked: list[_Wait] = []
+        while not blocked:
+            waits = [wait for wait in self._own_waits() if wait.key == key and wait.may_deadlock]
+            await asyncio.sleep(_CHECK_INTERVAL_S)
+            blocked = [wait for wait in waits if not wait.ended.done()]
+        log.warning(
+            "This program holds the lock %r, and %d of its own calls have waited for that lock for over %g s. "
+            "If the holder is stuck, look for a nested block, an unfinished generator, or a thread pool that is "
+            "full of waiting calls. Pass `wait` to limit the wait.",
+            key,
+            len(blocked),
+            _CHECK_INTERVAL_S,
+        )
+
+    def _own_waits(self) -> list[_Wait]:
+        """Return the waits of this process. Those that it has inherited in a fork are on another loop."""
+        loop = asyncio.get_running_loop()
+        return [wait for wait in self._waits if wait.ended.get_loop() is loop]

@@ -152,9 +152,16 @@ class Lock:
         if self._pid != os.getpid():
             self._reset()
         self._requests.watches.before_use()
-        async with self._requests.lock_waiters.waiting(self.key):
+        waiters = self._requests.lock_waiters
+        async with waiters.waiting(self.key, may_deadlock=self._may_deadlock):
             await self._enter()
+        self._on_exit.enter_context(waiters.holding(self.key))
         return self
+
+    @property
+    def _may_deadlock(self) -> bool:
+        """Whether a long wait for a holder in the same program deserves a warning."""
+        return self._wait_s is None
 
     async def _enter(self) -> None:
         deadline = None if self._wait_s is None else asyncio.get_running_loop().time() + self._wait_s
@@ -271,7 +278,9 @@ class Lock:
         """Return the session. It is replaced if it ended while this program waited, as in an outage."""
         if self._session is None or not self._session.is_valid:
             if self._session is not None:
-                self._session.stop()
+                # It may have locked the key in a slow attempt, and would block all programs until it expires.
+                with suppress(Denied):  # A new token may lack the permission for the previous session's node.
+                    await self._session.destroy(self._timeout_s)
             self._session = LockSession(self._requests, self.key, self._ttl_s, self._state)
             await self._session.create(self._timeout_s)
         return self._session
@@ -323,9 +332,9 @@ class Lock:
             if session is not None:
                 session.stop()
                 if session.id and self._pid == os.getpid():
-                    await run_to_completion(self._release(session.id, timeout_s))
+                    await run_to_completion(self._release(session, timeout_s))
 
-    async def _release(self, session_id: str, timeout_s: float) -> None:
+    async def _release(self, session: LockSession, timeout_s: float) -> None:
         """Remove the key if it is only a lock. Then destroy the session, which releases any other key."""
         was_absent = False
         try:
@@ -333,13 +342,13 @@ class Lock:
             with suppress(Refused):
                 entry = await self._read(timeout_s)
                 was_absent = entry.modify_index == 0
-                is_own = entry.session == session_id
+                is_own = entry.session == session.id
                 if is_own and is_mistakable_for_a_lock(entry):
                     body = json.dumps(release_operations(entry)).encode()
                     await self._requests.send(RegistryRequest("PUT", "/v1/txn", body=body), timeout_s)
                 elif is_own and is_only_a_lock(entry):
                     await self._delete(entry, timeout_s)
-            await self._requests.send(RegistryRequest("PUT", f"/v1/session/destroy/{session_id}"), timeout_s)
+            await session.destroy(timeout_s)
         except RaftregError as error:
             level = logging.WARNING if self._state.health().ok else logging.DEBUG  # one warning per outage
             log.log(level, "The lock %r cannot be released, so it expires with its TTL: %s", self.key, error)

@@ -11,12 +11,16 @@ from enum import Enum
 from fractions import Fraction
 
 import anyio
+import httpx
 import pytest
+from fastapi import Depends, FastAPI
 
 from raftreg.client import AsyncClient, Busy, Client, LockLost, Unavailable
 from raftreg.client.lock_keys import LOCK_FLAG, SEMAPHORE_FLAG
 from raftreg.client.loop_thread import LoopThread, shared_loop_thread
 from raftreg.errors import Refused
+from tests.asynchronous import until
+from tests.client.following import logged
 from tests.e2e.cluster import request, wait_until
 
 
@@ -598,3 +602,51 @@ async def test_a_leader_says_so_when_another_lost_lock_restarts_it(node, caplog)
     async with AsyncClient(node.address) as registry:
         await registry.leader("lead/restarted")(work)()
     assert 'starts again, because the lock "lock/other" is lost' in caplog.text
+
+
+async def test_a_session_that_locks_the_key_too_late_does_not_block_the_next_attempt(node, monkeypatch):
+    """A paused node responds after the client has stopped relying on the session."""
+
+    async def lock_key_slowly(entry, session):
+        monkeypatch.undo()
+        await lock._lock_key(entry, session)
+        session._renewed_at -= 600
+
+    async with AsyncClient(node.address) as registry:
+        lock = registry.lock("lock/slow-attempt", ttl=600, wait=10)
+        monkeypatch.setattr(lock, "_lock_key", lock_key_slowly)
+        async with lock:
+            assert [lock.session] == [session["ID"] for session in sessions_for(node, lock.key)]
+
+
+async def test_a_holder_warns_once_if_its_own_program_keeps_waiting(node, monkeypatch, caplog):
+    monkeypatch.setattr("raftreg.client.lock_waiters._CHECK_INTERVAL_S", 0.02)
+    key = "lock/own-waiters"
+    async with AsyncClient(node.address) as registry, asyncio.TaskGroup() as tasks, registry.lock(key):
+        tasks.create_task(_token(registry.lock(key, wait=60)))
+        tasks.create_task(registry.leader(key)(asyncio.sleep)(0))
+        await asyncio.sleep(0.2)
+        assert [] == logged(caplog, "WARNING"), "a limited wait and a candidate cannot deadlock"
+        tasks.create_task(_token(registry.lock(key)))
+        await until(lambda: logged(caplog, "WARNING"))
+        await asyncio.sleep(0.2)
+        assert 1 == len(logged(caplog, "WARNING", "1 of its own calls"))
+
+
+async def test_more_requests_than_fastapi_has_threads_may_wait_in_an_asynchronous_dependency(node):
+    registry = AsyncClient(node.address)
+    lock = registry.lock("lock/fastapi")
+    app = FastAPI()
+
+    async def hold():
+        async with lock:
+            yield
+
+    @app.get("/", dependencies=[Depends(hold)])
+    def endpoint():
+        return lock.token
+
+    async with registry, httpx.AsyncClient(transport=httpx.ASGITransport(app)) as http, asyncio.timeout(60):
+        # FastAPI has 40 threads.
+        responses = await asyncio.gather(*(http.get("http://shop/") for _ in range(60)))
+    assert 60 == len({response.json() for response in responses})
