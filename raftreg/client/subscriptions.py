@@ -83,12 +83,18 @@ class ChangeSubscription:
             self._reset_for_process()  # A fork copies no threads.
         with self._lock:
             self._has_news = True
-            if not self._has_thread:
-                self._called_at = self._clock.now()
-                start_thread(
-                    threading.Thread(target=self._deliver, name=f"raftreg: {self._subject}", daemon=True)
-                )
-                self._has_thread = True
+            if self._has_thread:
+                return
+            self._has_thread = True
+            self._called_at = self._clock.now()
+        # Under gevent, `_deliver` runs at once in this thread, and would wait forever for an unpatched lock.
+        try:
+            start_thread(
+                threading.Thread(target=self._deliver, name=f"raftreg: {self._subject}", daemon=True)
+            )
+        except BaseException:
+            self._has_thread = False
+            raise
 
     def _deliver(self) -> None:
         """Call back until no notification is pending. The thread then ends, and `_notify` starts another."""
