@@ -6,6 +6,7 @@ running, and the child starts a new loop.
 
 import asyncio
 import atexit
+import importlib
 import os
 import selectors
 import sys
@@ -17,7 +18,14 @@ from typing import Any, Final, Generic, TypeVar
 # Its fork hooks must be registered first, or the loop's new thread would inherit the signals that they block.
 import raftreg.client.shutdown  # noqa: F401
 import raftreg.client.uwsgi_hooks as uwsgi_hooks
-from raftreg.client.threads import DaemonExecutor, block_sigterm, loop_hidden_from_other_greenlets
+from raftreg.client.threads import (
+    DaemonExecutor,
+    GreenletWaiter,
+    ThreadWaiter,
+    block_sigterm,
+    is_patched_by_gevent,
+    loop_hidden_from_other_greenlets,
+)
 
 T = TypeVar("T")
 
@@ -32,15 +40,14 @@ class _BlockingCall(Generic[T]):
     forever. So the thread touches the future only after the loop is done with it.
     """
 
-    def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
+    def __init__(self, coroutine: Coroutine[Any, Any, T], waiter: ThreadWaiter | GreenletWaiter) -> None:
         self._coroutine = coroutine
         self._task: asyncio.Task[T] | None = None
         self._outcome: Future[T] = Future()
-        self._unfinished = threading.Lock()
-        self._unfinished.acquire()
+        self._waiter = waiter
 
     def result(self) -> T:
-        self._unfinished.acquire()
+        self._waiter.wait()
         return self._outcome.result()
 
     def start(self) -> None:
@@ -59,7 +66,7 @@ class _BlockingCall(Generic[T]):
             self._outcome.set_exception(error)
         else:
             self._outcome.set_result(task.result())
-        self._unfinished.release()
+        self._waiter.wake()
 
 
 class LoopThread:
@@ -69,6 +76,12 @@ class LoopThread:
     _is_finalizing = staticmethod(sys.is_finalizing)
 
     def __init__(self) -> None:
+        if is_patched_by_gevent("selectors") and not is_patched_by_gevent("threading"):
+            # gevent ties selectors and sockets to one real thread, and leaks descriptors for each thread that ends.
+            raise RuntimeError(
+                "The synchronous client needs gevent to patch threads too. "
+                "Call `monkey.patch_all()` without `thread=False`."
+            )
         self._selector = selectors.DefaultSelector()
         self._loop = asyncio.SelectorEventLoop(self._selector)
         self._executor = DaemonExecutor()
@@ -89,13 +102,28 @@ class LoopThread:
 
     def start(self) -> None:
         """Run the loop in a new thread."""
+        _subscribe_to_gevent()
         self._thread = threading.Thread(target=self._run_loop, name="raftreg client", daemon=True)
         self._thread.start()
 
     def _run_loop(self) -> None:
         block_sigterm()
+        if is_patched_by_gevent("threading"):
+            self._update_selector()
         with loop_hidden_from_other_greenlets():
             self._loop.run_forever()
+
+    def _update_selector(self) -> None:
+        """Replace a selector from before gevent's patches, which would block all greenlets of its thread."""
+        previous = self._selector
+        if type(previous) is selectors.DefaultSelector:
+            return
+        selector = selectors.DefaultSelector()
+        for key in previous.get_map().values():
+            selector.register(key.fileobj, key.events, key.data)
+        self._selector = selector
+        self._loop._selector = selector  # type: ignore[attr-defined]  # asyncio has no public API for this
+        previous.close()
 
     def stop(self) -> None:
         """Pause the loop and join its threads. Pending tasks resume after `start`."""
@@ -119,7 +147,12 @@ class LoopThread:
         if sys.is_finalizing():
             coroutine.close()
             raise RuntimeError("Python has already stopped the client's thread. Use `atexit` for this call.")
-        call = _BlockingCall(coroutine)
+        if is_patched_by_gevent("threading"):
+            # The waiter comes first, because two threads that each create gevent's first hub can deadlock.
+            call = _BlockingCall(coroutine, GreenletWaiter())
+            self.call_soon(self._update_selector)  # in case gevent came too late for `_subscribe_to_gevent`
+        else:
+            call = _BlockingCall(coroutine, ThreadWaiter())
         try:
             self.call_soon(call.start)
             return call.result()
@@ -240,6 +273,26 @@ def _after_in_child() -> None:
         # The descriptors of an earlier ancestor may have been closed and reused since.
         if ancestor.fork_depth and ancestor.loop_thread is not None:
             ancestor.loop_thread.abandon()
+
+
+def _subscribe_to_gevent() -> None:
+    """Have gevent report a later `patch_all`. gunicorn imports gevent before it loads the application."""
+    if "gevent" in sys.modules and not is_patched_by_gevent("threading"):
+        subscribers = importlib.import_module("gevent.events").subscribers
+        if _pause_while_gevent_patches not in subscribers:
+            subscribers.append(_pause_while_gevent_patches)
+
+
+def _pause_while_gevent_patches(event: object) -> None:
+    """Pause the loop as for a fork, so that it continues as a greenlet. Patching breaks threads that are running."""
+    events = sys.modules["gevent.events"]
+    if isinstance(event, events.GeventWillPatchAllEvent):
+        # In a forked child, the short-lived thread that resumes callbacks could otherwise come to own the greenlet.
+        if not is_patched_by_gevent("selectors"):
+            shared_loop_thread()
+        _before_fork()
+    elif isinstance(event, events.GeventDidPatchAllEvent):
+        _after_in_parent()
 
 
 def _at_exit() -> None:

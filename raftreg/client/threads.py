@@ -1,15 +1,18 @@
 """Threads that keep working after the main thread has ended, and under gevent."""
 
 import asyncio
+import importlib
 import signal
 import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
+
+_HUB_TIMER_S: Final = 60.0  # Without a pending timer, gevent takes a wait for another thread for a deadlock.
 
 
 class _SignalMask(threading.local):
@@ -45,6 +48,43 @@ def start_thread(thread: threading.Thread) -> None:
 def _is_in_greenlet() -> bool:
     greenlet = sys.modules.get("greenlet")
     return greenlet is not None and greenlet.getcurrent().parent is not None
+
+
+def is_patched_by_gevent(module: str) -> bool:
+    """Return whether gevent has patched this module of the standard library."""
+    # The function is missing while another thread is still importing gevent.
+    is_module_patched = getattr(sys.modules.get("gevent.monkey"), "is_module_patched", None)
+    return is_module_patched is not None and bool(is_module_patched(module))
+
+
+class ThreadWaiter:
+    """Lets one thread wait until another wakes it. Unlike `threading.Event`, it is safe to interrupt anywhere."""
+
+    def __init__(self) -> None:
+        self._asleep = threading.Lock()
+        self._asleep.acquire()
+
+    def wait(self) -> None:
+        self._asleep.acquire()
+
+    def wake(self) -> None:
+        self._asleep.release()
+
+
+class GreenletWaiter:
+    """Lets the greenlet that creates it wait while the others keep running. Any thread may wake it."""
+
+    def __init__(self) -> None:
+        self._hub = sys.modules["gevent"].get_hub()
+        self._woken = importlib.import_module("gevent.event").Event()
+
+    def wait(self) -> None:
+        while not self._woken.is_set():
+            self._woken.wait(_HUB_TIMER_S)
+
+    def wake(self) -> None:
+        if (loop := self._hub.loop) is not None:  # An interrupted caller's thread may have ended.
+            loop.run_callback_threadsafe(self._woken.set)
 
 
 class DaemonExecutor(ThreadPoolExecutor):

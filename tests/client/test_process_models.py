@@ -351,6 +351,43 @@ def test_gevent_application_and_its_callbacks_see_no_event_loop(run):
     assert "None None 2" == run(program, first="from gevent import monkey; monkey.patch_all()")
 
 
+@pytest.mark.parametrize(
+    ("arguments", "expected"),
+    [
+        ("thread=False", "Call `monkey.patch_all()` without `thread=False`."),
+        ("thread=False, select=False", "None"),
+    ],
+)
+def test_a_call_does_not_hang_if_gevent_leaves_threads_unpatched(run, arguments, expected):
+    program = """
+        signal.alarm(30)
+        try:
+            print(Client().kv.get(KEY))
+        except RuntimeError as error:
+            print(error)
+    """
+    assert run(program, first=f"from gevent import monkey; monkey.patch_all({arguments})").endswith(expected)
+
+
+@pytest.mark.parametrize("first", ["import gevent", ""])
+def test_gevent_may_patch_after_the_first_call(run, first):
+    program = """
+        registry = Client()
+        sizes = []
+        def record(pool):
+            time.sleep(0.01)
+            sizes.append(pool.size)
+        registry.config(PREFIX, Pool).on_change(record)
+        wait_for(lambda: sizes)
+        from gevent import monkey
+        monkey.patch_all(ssl=False)  # gevent warns if it patches `ssl` late.
+        registry.kv.put(KEY, "2")
+        wait_for(lambda: 2 in sizes)
+        print(sizes)
+    """
+    assert "[0, 2]" == run(program, first=first)
+
+
 def test_names_resolve_and_watches_run_after_the_main_thread_has_ended(run, node, tmp_path):
     program = f"""
         def work():
