@@ -137,6 +137,28 @@ def test_application_is_registered_and_current_from_start_to_sigterm(name, node,
     assert "Traceback" not in capfd.readouterr().err
 
 
+@pytest.mark.parametrize("patch", ["first", "last", "never"])
+def test_preloaded_application_works_whenever_gevent_patches(patch, node, registry, tmp_path, capfd):
+    port = free_port()
+    service = f"gevent-{patch}"
+    command = f"-m gunicorn -k gevent --preload -w2 -b 127.0.0.1:{port} gevent_shop"
+    registry.kv.put(f"{service}/limit", "1")
+    with running(command, tmp_path, node, SERVICE=service, PORT=str(port), PATCH=patch) as server:
+        workers_that_see(1, port, 2)
+        eventually(lambda: registry.lookup(service))
+
+        registry.kv.put(f"{service}/limit", "2")  # The application is not ready with this limit.
+        workers_that_see(2, port, 2)
+        eventually(lambda: not registry.lookup(service))
+        registry.kv.put(f"{service}/limit", "3")
+        eventually(lambda: registry.lookup(service))  # This takes a heartbeat from the master.
+
+        server.terminate()
+        assert 0 == server.wait(20)
+        assert not registry.lookup(service, max_age=0).all
+    assert "Traceback" not in capfd.readouterr().err
+
+
 @pytest.mark.parametrize("name", ["gunicorn-sync", "uvicorn"])
 def test_workers_drain_when_all_processes_get_sigterm(name, node, registry, tmp_path):
     """systemd signals every process, and then the master signals its workers again."""

@@ -233,35 +233,6 @@ if __name__ == "__main__":
     wait_until("the deregistration", lambda: not registry.lookup("gunicorn").all, 5)
 
 
-EXIT_AFTER_TWO_FORKS = """
-import os
-
-def pre_fork(server, worker):
-    if worker.age == 3:
-        os._exit(0)
-
-def post_fork(server, worker):
-    os._exit(0)
-"""
-
-
-@pytest.mark.parametrize(("patching_file", "warnings"), [("shop.py", 1), ("gunicorn.conf.py", 0)])
-def test_gunicorns_master_warns_once_if_gevent_has_patched_too_late(port, tmp_path, patching_file, warnings):
-    # The server does not deregister, so its service needs a name of its own.
-    application = GUNICORN.format(port=port).replace('"gunicorn"', '"patched"')
-    files = {"shop.py": application, "gunicorn.conf.py": EXIT_AFTER_TWO_FORKS}
-    files[patching_file] = "from gevent import monkey; monkey.patch_all()\n" + files[patching_file]
-    for name, text in files.items():
-        (tmp_path / name).write_text(text)
-    environ = os.environ | {"PYTHONPATH": os.pathsep.join([str(tmp_path), *sys.path]), "HOME": str(tmp_path)}
-    command = f"-m gunicorn -k gevent -w3 --preload -b127.0.0.1:{port} shop:app".split()
-    server = subprocess.run(
-        [sys.executable, *command], env=environ, cwd=tmp_path, capture_output=True, text=True, timeout=60
-    )
-    assert 0 == server.returncode, server.stderr
-    assert warnings == server.stderr.count("at the top of gunicorn.conf.py")
-
-
 def _greeter(name):
     """A gRPC server that says who it is."""
 

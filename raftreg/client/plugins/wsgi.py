@@ -1,13 +1,12 @@
 """For Flask, Django and others: `app.wsgi_app = plugins.wsgi.registered(app.wsgi_app, "order", port=8080)`."""
 
 import atexit
-import functools
-import logging
+import importlib
 import os
 import signal
 import sys
 from contextlib import ExitStack
-from typing import TypeVar, Unpack
+from typing import Any, TypeVar, Unpack
 
 import raftreg.client.uwsgi_hooks as uwsgi_hooks
 from raftreg.client.blocks import entered_on_loop
@@ -19,10 +18,9 @@ from raftreg.client.readiness import check_synchronous
 from raftreg.client.registration import InstanceSpec
 from raftreg.client.shutdown import stopping
 from raftreg.client.sync import Client
+from raftreg.client.threads import is_patched_by_gevent
 
 __all__ = ["registered"]
-
-log = logging.getLogger("raftreg.client")
 
 App = TypeVar("App")
 
@@ -57,23 +55,25 @@ def registered(
         registration.start()
         # With `--preload`, gunicorn has installed its signal handlers by the first fork.
         os.register_at_fork(after_in_parent=stopping.come_first)
-        os.register_at_fork(after_in_parent=_warn_if_master_blocks_greenlets)
+        os.register_at_fork(after_in_parent=_let_master_run_greenlets)
     return app
 
 
-@functools.cache  # Only the first fork warns.
-def _warn_if_master_blocks_greenlets() -> None:
-    """Warn if the client's loop is a greenlet, and gunicorn's master waits in a queue that gevent has not patched."""
-    monkey = sys.modules.get("gevent.monkey")
-    if monkey is None or not monkey.is_module_patched("threading"):
+def _let_master_run_greenlets() -> None:
+    """Make gunicorn's master wait for signals in one of gevent's queues.
+
+    The master creates its queue before a preloaded application patches. Waiting in that one would block all
+    greenlets, including the client's loop.
+    """
+    if not is_patched_by_gevent("threading"):
         return
     # In the master, this handler is a method of gunicorn's arbiter. Other handlers lack these attributes.
-    arbiter = getattr(signal.getsignal(signal.SIGHUP), "__self__", None)
-    if isinstance(getattr(arbiter, "SIG_QUEUE", None), monkey.get_original("queue", "SimpleQueue")):
-        log.warning(
-            "gevent has patched gunicorn's master process too late, so it sends no heartbeats and ignores SIGTERM. "
-            "Put `from gevent import monkey; monkey.patch_all()` at the top of gunicorn.conf.py, or remove --preload."
-        )
+    arbiter: Any = getattr(signal.getsignal(signal.SIGHUP), "__self__", None)
+    signals: Any = getattr(arbiter, "SIG_QUEUE", None)
+    if isinstance(signals, sys.modules["gevent.monkey"].get_original("queue", "SimpleQueue")):
+        arbiter.SIG_QUEUE = importlib.import_module("gevent.queue").Queue()
+        while not signals.empty():
+            arbiter.SIG_QUEUE.put_nowait(signals.get_nowait())
 
 
 class _Registration:
