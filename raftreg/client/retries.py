@@ -12,7 +12,7 @@ log = logging.getLogger("raftreg.client")
 
 SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 # Proxies return these, and so do servers that are overloaded or shutting down.
-_FAILED_STATUSES: Final = frozenset({502, 503, 504})
+_RETRIED_STATUSES: Final = frozenset({502, 503, 504})
 _ATTEMPTS_MAX: Final = 4
 _SEARCH_S: Final = 5.0  # how long a request that was never sent may go on beyond _ATTEMPTS_MAX
 
@@ -54,11 +54,12 @@ class HttpAttempts:
         return chosen.instance
 
     def finish(self, status: int) -> None:
-        self._calls.end(self.tried[-1], self._began, succeeded=status not in _FAILED_STATUSES)
+        """End the attempt. Any server error is a failure, or an instance that fails fast would attract calls."""
+        self._calls.end(self.tried[-1], self._began, succeeded=status < 500)
 
     def retry_after_status(self, status: int) -> bool:
         """Return whether to discard this response and retry. If so, the attempt has ended."""
-        if status not in _FAILED_STATUSES or not self._may_send_again():
+        if status not in _RETRIED_STATUSES or not self._may_send_again():
             return False
         log.debug("%s at %s returned %d", self.tried[-1].name, self.tried[-1], status)
         self.finish(status)

@@ -510,3 +510,13 @@ async def test_calls_that_a_timeout_cancels_eject_the_instance(service, node, wa
         async with httpx.AsyncClient(transport=transport) as http:
             await asyncio.gather(*(call() for _ in range(5)), return_exceptions=True)
         assert healthy == await registry.pick(service.name, by=first)
+
+
+@each_library
+def test_status_500_is_not_retried_but_ejects_the_instance(service, library):
+    async def has_lost_its_database(request):
+        return web.Response(status=500)
+
+    service.add(has_lost_its_database, echoes)
+    caller = service.caller(library, by=first)
+    assert [500] * 5 + [200] == [caller.send("GET", "/")[0] for _ in range(6)]
