@@ -5,7 +5,7 @@ import ssl
 from collections.abc import Awaitable, Callable, Hashable
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, cast
 
 import aiohttp
 from aiohttp import ClientHandlerType, ClientRequest, ClientResponse
@@ -78,7 +78,7 @@ class _BalancingMiddleware:
                 if not attempts.retry_after_error(error):
                     raise
             else:
-                attempts.finish(response.status)
+                cast(_Response, response).finish_after_body(attempts)
                 _keep_redirect_in_service(response, request.url)
                 return response
 
@@ -87,6 +87,49 @@ class _BalancingMiddleware:
             return True
         requested = _requested_url.get()
         return url.host == requested.host and url.port == requested.port
+
+
+class _Response(ClientResponse):
+    """A response whose attempt fails if the body breaks off or hangs while the caller reads it as a whole."""
+
+    _attempts: HttpAttempts | None = None  # set until the attempt ends
+    _stream: aiohttp.StreamReader = aiohttp.EMPTY_PAYLOAD
+
+    def finish_after_body(self, attempts: HttpAttempts) -> None:
+        self._attempts = attempts
+        self._stream.on_eof(self._finish)
+
+    async def read(self) -> bytes:
+        attempts = self._attempts
+        if attempts is None:
+            return await super().read()
+        self._attempts = None
+        try:
+            body = await super().read()
+        except BaseException as error:
+            attempts.fail(error)
+            raise
+        attempts.finish(self.status)
+        return body
+
+    @property
+    def content(self) -> aiohttp.StreamReader:
+        # The duration of a stream is not the instance's latency. aiohttp's `release` and `close` come here too.
+        self._finish()
+        return self._stream
+
+    @content.setter
+    def content(self, stream: aiohttp.StreamReader) -> None:
+        self._stream = stream
+
+    def __del__(self, _warnings: Any = None) -> None:
+        self._finish()
+        super().__del__()
+
+    def _finish(self) -> None:
+        if self._attempts is not None:
+            self._attempts.finish(self.status)
+            self._attempts = None
 
 
 def _classify(error: Exception) -> AttemptFailure:
@@ -212,6 +255,7 @@ class ServiceSessions:
             connector=self._connectors[service],
             connector_owner=False,
             middlewares=(_BalancingMiddleware(service, partial(_choose, lookups, balancer), tls),),
+            response_class=_Response,
             timeout=_TIMEOUT,
         )
         # aiohttp's own retry would ignore the budget, and send a PUT or DELETE to a second instance.
@@ -250,4 +294,6 @@ def http_session(lookups: Lookups, service: str, choose: Choose) -> aiohttp.Clie
         return ChosenInstance(await choose(tried), found.healthy, lookups.calls(service))
 
     middleware = _BalancingMiddleware(service, choose_with_statistics)
-    return _BalancedSession(f"http://{_PLACEHOLDER_HOST}", middlewares=(middleware,), timeout=_TIMEOUT)
+    return _BalancedSession(
+        f"http://{_PLACEHOLDER_HOST}", middlewares=(middleware,), response_class=_Response, timeout=_TIMEOUT
+    )

@@ -34,7 +34,7 @@ class AttemptFailure(Enum):
 class HttpAttempts:
     """The attempts of one HTTP request. It records their outcomes and decides on retries, but does no I/O.
 
-    Each `begin` must be followed by `finish`, by `retry_after_error`, or by a `retry_after_status` that returns True.
+    Each `begin` must be followed by `finish`, `fail`, `retry_after_error`, or a `retry_after_status` that returns True.
     """
 
     def __init__(self, classify: Callable[[Exception], AttemptFailure], *, is_repeatable: bool) -> None:
@@ -65,15 +65,22 @@ class HttpAttempts:
         self.finish(status)
         return True
 
-    def retry_after_error(self, error: BaseException) -> bool:
-        """End the attempt, and return whether to retry."""
+    def fail(self, error: BaseException) -> AttemptFailure | None:
+        """End the attempt, and return the kind of failure, or None for a cancellation."""
         instance = self.tried[-1]
         if not isinstance(error, Exception):
             self._calls.cancel(instance, self._began)
-            return False
+            return None
         log.debug("%s at %s failed with %s", instance.name, instance, type(error).__name__)
         failure = self._classify(error)
         self._calls.end(instance, self._began, succeeded=None if failure is AttemptFailure.LOCAL else False)
+        return failure
+
+    def retry_after_error(self, error: BaseException) -> bool:
+        """End the attempt, and return whether to retry."""
+        failure = self.fail(error)
+        if failure is None:
+            return False
         if failure is AttemptFailure.SLOW_TO_CONNECT and len(self.tried) < _ATTEMPTS_MAX:
             return True
         if (
@@ -83,7 +90,8 @@ class HttpAttempts:
             return True
         if failure is AttemptFailure.SENT and self._may_send_again():
             return True
-        error.add_note(f'Instances of "{instance.name}" that were tried: {", ".join(map(str, self.tried))}')
+        service = self.tried[-1].name
+        error.add_note(f'Instances of "{service}" that were tried: {", ".join(map(str, self.tried))}')
         return False
 
     def _may_connect_elsewhere(self) -> bool:

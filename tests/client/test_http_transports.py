@@ -520,3 +520,45 @@ def test_status_500_is_not_retried_but_ejects_the_instance(service, library):
     service.add(has_lost_its_database, echoes)
     caller = service.caller(library, by=first)
     assert [500] * 5 + [200] == [caller.send("GET", "/")[0] for _ in range(6)]
+
+
+@pytest.mark.parametrize("method", ["GET", "POST"])
+@pytest.mark.parametrize("fault", [disconnects, hangs])
+async def test_aiohttp_ejects_an_instance_that_fails_in_a_chunked_body(service, node, method, fault):
+    async def fails_after_a_chunk(request):
+        response = web.StreamResponse()
+        await response.prepare(request)
+        await response.write(b"half")
+        await fault(request)
+        return response
+
+    async def call():
+        timeout = aiohttp.ClientTimeout(sock_read=0.3)
+        async with registry.http(service.name, by=first).request(method, "/", timeout=timeout) as response:
+            await response.text()
+
+    service.add(fails_after_a_chunk, echoes)
+    async with AsyncClient(node.address) as registry:
+        _, healthy = await registry.lookup(service.name)
+        await asyncio.gather(*(call() for _ in range(5)), return_exceptions=True)
+        assert healthy == await registry.pick(service.name, by=first)
+
+
+@pytest.mark.parametrize("use", ["stream", "release", "close"])
+async def test_an_unfinished_body_does_not_remain_a_call_in_progress(service, node, use):
+    def records_load(instances, calls):
+        loads.append(calls.load(instances[0]))
+        return instances[0]
+
+    loads = []
+    service.add(hangs_in_the_body)
+    async with AsyncClient(node.address) as registry, registry.http(service.name).post("/") as response:
+        if use == "stream":
+            await response.content.readany()
+        elif use == "release":
+            response.release()
+        else:
+            response.close()
+        for _ in range(2):
+            await registry.pick(service.name, by=records_load)
+    assert loads[1] <= loads[0], "the load grows only while a call is in progress"
