@@ -5,7 +5,7 @@ import ssl
 from collections.abc import Awaitable, Callable, Hashable
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final, Literal, cast
+from typing import Any, Final, Literal, Self, cast
 
 import aiohttp
 from aiohttp import ClientHandlerType, ClientRequest, ClientResponse
@@ -189,6 +189,20 @@ class _WithoutFinalizer:
 
 class _BalancedSession(_WithoutFinalizer, aiohttp.ClientSession):
     """A session for `_BalancingMiddleware`. If it borrows its connector, it may be dropped without being closed."""
+
+    # In debug mode, aiohttp warns about attributes that are not listed here.
+    ATTRS = aiohttp.ClientSession.ATTRS | {"_open_blocks"}
+    _open_blocks = 0
+
+    async def __aenter__(self) -> Self:
+        self._open_blocks += 1
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        """Close the session after the last block, because `http` gives concurrent tasks the same session."""
+        self._open_blocks -= 1
+        if not self._open_blocks:
+            await self.close()
 
     def _build_url(self, str_or_url: str | URL) -> URL:
         """aiohttp calls this once for each request of the application, and not for its redirects."""

@@ -562,3 +562,13 @@ async def test_an_unfinished_body_does_not_remain_a_call_in_progress(service, no
         for _ in range(2):
             await registry.pick(service.name, by=records_load)
     assert loads[1] <= loads[0], "the load grows only while a call is in progress"
+
+
+async def test_the_end_of_one_block_does_not_close_the_session_of_another(service, node):
+    service.add(echoes)
+    async with AsyncClient(node.address) as registry, registry.http(service.name) as http:
+        async with registry.http(service.name):
+            pass
+        async with http.get("/") as response:
+            assert 200 == response.status
+    assert http.closed
