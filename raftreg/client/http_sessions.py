@@ -26,6 +26,9 @@ _PLACEHOLDER_HOST: Final = "instance"  # a service's name need not be a valid ho
 _SMALL_BODY_MAX: Final = 1 << 20
 _TIMEOUT: Final = aiohttp.ClientTimeout(total=300.0, sock_connect=1.0)  # the total is aiohttp's default
 _RECENT_SESSIONS_MAX: Final = 256
+_INSTANCE_CONNECTIONS_MAX: Final = 100  # aiohttp's default for a whole pool
+# Two hanging instances leave connections for the others, and a burst stays well below the usual 1,024 open files.
+_SERVICE_CONNECTIONS_MAX: Final = 300
 
 # Which response bodies are read while a retry is still possible. Only the synchronous session knows what its caller
 # will do with the body.
@@ -263,7 +266,9 @@ class ServiceSessions:
                 self._contexts[service, identity] = mutual_tls_context(identity, service)
             tls = self._contexts[service, identity]
         if service not in self._connectors:
-            self._connectors[service] = aiohttp.TCPConnector()
+            self._connectors[service] = aiohttp.TCPConnector(
+                limit=_SERVICE_CONNECTIONS_MAX, limit_per_host=_INSTANCE_CONNECTIONS_MAX
+            )
         session = _BalancedSession(
             f"{'http' if tls is None else 'https'}://{_PLACEHOLDER_HOST}",
             connector=self._connectors[service],

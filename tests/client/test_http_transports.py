@@ -572,3 +572,15 @@ async def test_the_end_of_one_block_does_not_close_the_session_of_another(servic
         async with http.get("/") as response:
             assert 200 == response.status
     assert http.closed
+
+
+async def test_a_hanging_instance_cannot_take_all_connections(service, node):
+    service.add(hangs_in_the_body, echoes)
+    async with AsyncClient(node.address) as registry:
+        # aiohttp's default limit for a whole pool is 100.
+        stuck = await asyncio.gather(*(registry.http(service.name, by=first).post("/") for _ in range(100)))
+        healthy = registry.http(service.name, by=lambda instances, calls: instances[-1])
+        async with asyncio.timeout(5), healthy.get("/") as response:
+            assert 200 == response.status
+        for response in stuck:
+            response.close()
