@@ -6,11 +6,13 @@ No error of this module contains the value, which may be a secret.
 import contextlib
 import ipaddress
 import json
+import re
 import types
 from collections.abc import Callable, Iterator, Mapping
+from datetime import datetime, time
 from enum import Enum
 from pathlib import PurePath
-from typing import Annotated, Any, Final, Union, get_args, get_origin
+from typing import Annotated, Any, Final, NewType, Union, get_args, get_origin
 
 import msgspec
 import msgspec.inspect
@@ -130,6 +132,8 @@ def _text(stored: bytes) -> str:
 
 def _convert(value: Any, members: list[Any]) -> Any:
     """Convert a text or a part of a JSON value to the first of these types that accepts it."""
+    if str in members and isinstance(value, str) and re.fullmatch(r"0\d+", value):
+        return value  # As a number, a postal code or an account ID would lose its leading zeros.
     for member in members:
         if member is types.NoneType:
             if value is None or value in _NONE:
@@ -151,6 +155,8 @@ def _convert_reading(value: Any, hint: Any) -> Any:
     container = get_origin(hint)
     if hint in (bytes, bytearray) and isinstance(value, str):
         return hint(value, "utf-8")  # msgspec would expect Base64.
+    if hint in (time, datetime) and isinstance(value, str) and ":" in value:
+        return hint.fromisoformat(value)  # msgspec would require the seconds.
     if _is_enum_of_floats(hint):
         return hint(msgspec.convert(value, float, strict=False))
     if container not in _CONTAINERS or not get_args(hint):
@@ -159,7 +165,7 @@ def _convert_reading(value: Any, hint: Any) -> Any:
     if container is dict:
         pairs = msgspec.convert(value, dict).items()
         key_types, value_types = item_types
-        return {_convert(key, key_types): _convert_item(item, value_types) for key, item in pairs}
+        return {_convert_item(key, key_types): _convert_item(item, value_types) for key, item in pairs}
     items = msgspec.convert(value, list)
     if len(item_types) == 1:  # also `tuple[int]`, which is often written for `tuple[int, ...]`
         item_types *= len(items)
@@ -192,6 +198,8 @@ def _supported_members(hint: Any) -> list[Any]:
     # Keep `Annotated` only if it has constraints for msgspec to check.
     if not any(isinstance(one, msgspec.Meta) for one in get_args(hint)):
         hint = without_metadata(hint)
+    if isinstance(hint, NewType):
+        return _supported_members(hint.__supertype__)
     if hint is object:
         return [Any]
     members = union_members(hint)

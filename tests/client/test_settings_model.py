@@ -5,11 +5,11 @@ import enum
 import re
 import socket
 from dataclasses import dataclass, field
-from datetime import date, timedelta
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Annotated, Literal, NamedTuple
+from typing import Annotated, Literal, NamedTuple, NewType
 
 import msgspec
 import pydantic
@@ -93,6 +93,12 @@ def load(model, keys):
         (Annotated[int | None, "a comment"], "", None),
         (str | None, " ", " "),
         (int | str, "1.0", "1.0"),
+        (str | int, "01234", "01234"),
+        (str | int | float, "01234\n", "01234"),
+        (dict[str | int, str], '{"1": "a"}', {"1": "a"}),
+        (NewType("SigningKey", bytes), "abcd", b"abcd"),
+        (time, "03:00", time(3)),
+        (datetime, "2024-02-29 03:00Z", datetime(2024, 2, 29, 3, tzinfo=UTC)),
         (bytes | str, "a", "a"),
         (bytes | None, b"\xff\n", b"\xff\n"),
         (list[bytes], '["abcd"]', [b"abcd"]),
