@@ -66,7 +66,9 @@ class AsyncKeyValues:
     async def put(
         self, key: str, value: bytes | str, *, cas: int | None = None, flags: int = 0, why: str | None = None
     ) -> int:
-        """Store a value and return its `modify_index`.
+        """Store a value and return the index of the write.
+
+        That index is the key's new `modify_index`, unless the key already had this value and these flags.
 
         With `cas`, raises Conflict unless the key still has that `modify_index`; 0 requires that the key does not
         exist. If the key has a rule, `why` is stored in its history, and an invalid value raises Refused.
@@ -86,7 +88,11 @@ class AsyncKeyValues:
     async def delete(
         self, key: str, *, cas: int | None = None, recurse: bool = False, why: str | None = None
     ) -> None:
-        """Delete a key, or with `recurse` all keys that begin with it. Raises Conflict as `put` does."""
+        """Delete a key, or with `recurse` all keys that begin with it.
+
+        With `cas`, raises Conflict if the key has changed, but not if it is already deleted. To detect that too,
+        use `Delete` in a transaction.
+        """
         parameters = {"cas": cas, "recurse": recurse}
         request = RegistryRequest(
             "DELETE", f"/v1/kv/{_checked(key)}", parameters, headers=author_headers(None, why)
@@ -101,6 +107,7 @@ class AsyncKeyValues:
         """Atomically replace the value with `change(value)`, and return the new value.
 
         `change` gets None if the key does not exist. It is called again after a concurrent modification.
+        Raises Conflict if other writers keep winning for longer than the client's `timeout`.
         """
         update = KeyUpdate(self, key, why)
         while True:
