@@ -127,9 +127,29 @@ class SettingsModel(Generic[T]):
                 path[1:]: value for path, value in values.items() if path[0] == field.argument and path[1:]
             }
             if inner or (field.is_required and field.argument not in arguments):
-                inner_base = arguments.get(field.argument) or self._default(field)
+                inner_base = arguments.get(field.argument)
+                if not inner_base and not self._is_default_replaced(field, values):
+                    inner_base = self._default(field)
                 arguments[field.argument] = self._folders[field.argument]._arguments(inner, inner_base)
         return arguments
+
+    def _is_default_replaced(self, field: SettingsField, values: Mapping[FieldPath, Any]) -> bool:
+        """Return whether a source of pydantic-settings, such as the environment, replaces a folder's default.
+
+        That default must not be passed to the constructor, where it would override the source.
+        """
+        if field.is_required or not hasattr(self._model, "settings_customise_sources"):
+            return False
+        required = {one.argument for one in self._fields if one.is_required}
+        others = {path: value for path, value in values.items() if len(path) == 1 or path[0] in required}
+        try:
+            without_folders: Any = self.build(others)
+        except MissingFields as missing:
+            # A default is complete, so an incomplete folder comes from a source.
+            return any(path[0] == field.argument for path in missing.paths)
+        except Exception:  # A validator needs the keys that were left out.
+            return False
+        return field.name in without_folders.model_fields_set
 
     def _construct(self, arguments: dict[str, Any]) -> T:
         if not self._is_pydantic:  # pydantic builds nested models and finds missing fields itself
@@ -185,7 +205,7 @@ class SettingsModel(Generic[T]):
         factory = getattr(declared, "default_factory", None)
         # The model as its own factory adds nothing to its defaults, and fails if it has required fields.
         default = factory() if callable(factory) and factory is not nested else declared.default
-        return default if isinstance(default, nested) else None
+        return default if isinstance(default, (nested, dict)) else None
 
     def _normalized(self, name: str) -> str:
         name = name.replace("-", "_")

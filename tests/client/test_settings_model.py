@@ -311,3 +311,18 @@ def test_an_unsupported_field_with_a_default_is_an_error_only_if_it_has_a_key():
     assert Model() == load(Model, {}).value
     with pytest.raises(InvalidSettings, match="`sockets` has the type"):
         load(Model, {"sockets": "[]"})
+
+
+@pytest.mark.parametrize("as_dictionary", [False, True])
+@pytest.mark.parametrize("variable", [None, "production"])
+def test_a_key_in_a_folder_changes_only_its_own_field(monkeypatch, variable, as_dictionary):
+    class Database(pydantic.BaseModel):
+        host: str = "localhost"
+        port: int = 1
+
+    class Settings(BaseSettings, env_prefix="SHOP_", env_nested_delimiter="__"):
+        db: Database = {"host": "development"} if as_dictionary else Database(host="development")
+
+    if variable:
+        monkeypatch.setenv("SHOP_DB__HOST", variable)
+    assert Database(host=variable or "development", port=2) == load(Settings, {"db/port": "2"}).value.db
