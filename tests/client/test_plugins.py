@@ -366,3 +366,17 @@ def test_instance_id_needs_exactly_one_matching_plugin():
     assert "twice-127.0.0.1-2" == plugins.instance_id("twice", port=2)
     with pytest.raises(ValueError, match="Pass `port`"):
         plugins.instance_id("twice")
+
+
+async def test_a_grpc_channel_avoids_a_preferred_instance_that_is_down(node, port):
+    server, listening = _greeter(b"remote")
+    await server.start()
+    node.register("zoned-greeter", port, Meta={"zone": "a"})
+    node.register("zoned-greeter", listening)
+    try:
+        async with plugins.grpc.channel("zoned-greeter", prefer={"zone": "a"}) as channel:
+            greet = channel.unary_unary("/shop.Greeter/Greet")
+            assert b"remote" == await greet(b"", timeout=5, wait_for_ready=True)
+            assert b"remote" == await greet(b"", timeout=5)
+    finally:
+        await server.stop(None)

@@ -11,16 +11,18 @@ from typing import Any, Final
 
 import grpc.aio
 
+from raftreg.client.calls import Balancer
 from raftreg.client.client import AsyncClient
 from raftreg.client.errors import NoInstance, Unavailable
 from raftreg.client.load_balancing import Picker, round_robin
+from raftreg.client.records import ServiceInstance
 from raftreg.errors import RaftregError
 
 __all__ = ["channel"]
 
 _PLACEHOLDER_TARGET: Final = "127.0.0.1:9"  # never dialled: the interceptors redirect every call
 _GRACE_S: Final = 3600.0  # for calls in progress on an instance that was removed
-_TRIES: Final = 3  # instances to try while connections fail
+_TRIES: Final = 10  # instances to try while connections fail
 _POLL_S: Final = 0.05
 _STATE: Final = grpc.ChannelConnectivity
 
@@ -55,7 +57,9 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         open_channel: Callable[[str], Any],
     ) -> None:
         self._service = service
-        self._pick_options = choice
+        self._balancer = Balancer(
+            service, choice.get("tag"), choice.get("by", round_robin), choice.get("prefer") or {}
+        )
         self._open = open_channel
         self._registry = registry or AsyncClient()
         self._owns_registry = registry is None
@@ -168,14 +172,18 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
 
     async def _choose(self) -> Any:
         """Return the channel of an instance, preferring one whose connection has not failed."""
-        for _ in range(_TRIES):
-            place = str(await self._registry.pick(self._service, **self._pick_options))
+        failed: list[ServiceInstance] = []
+        while True:
+            choice = await self._registry._choose(self._balancer, failed)
+            place = str(choice.instance)
             self._keep_only({str(one) for one in await self._registry.lookup(self._service)})
             chosen = self._channels.get(place) or self._open(place)
             self._channels[place] = chosen
             if chosen.get_state(try_to_connect=True) is not _STATE.TRANSIENT_FAILURE:
-                break
-        return chosen
+                return chosen
+            failed.append(choice.instance)
+            if len(failed) >= min(len(choice.eligible), _TRIES):
+                return chosen
 
     def _keep_only(self, places: set[str]) -> None:
         """Close the channels to other instances, once their calls have ended."""
