@@ -63,7 +63,8 @@ class BlockingLock(ContextDecorator):
         try:
             block.on_loop.enter()
             self._block = block
-            # A block that another thread has left is still listed in this context.
+            # Ended blocks are dropped here and not on exit. The garbage collector may run the exit in the middle of
+            # another `ContextVar.set`, and a nested call crashes Python 3.11.
             still_open = [other for other in _enclosing.get() if other.on_loop.is_open]
             _enclosing.set((*still_open, block))
         except BaseException as error:
@@ -87,7 +88,6 @@ class BlockingLock(ContextDecorator):
         """End the block. `LoopBlock` explains why this is repeated after an exception."""
         if self._block is block:
             self._block = None  # before the release, which admits the next thread
-        _enclosing.set(tuple(other for other in _enclosing.get() if other is not block))
         block.on_loop.leave(error)
 
     def _is_caller_inside(self) -> bool:

@@ -650,3 +650,13 @@ async def test_more_requests_than_fastapi_has_threads_may_wait_in_an_asynchronou
         # FastAPI has 40 threads.
         responses = await asyncio.gather(*(http.get("http://shop/") for _ in range(60)))
     assert 60 == len({response.json() for response in responses})
+
+
+def test_leaving_a_block_sets_no_context_variable(node):
+    """Python 3.11 crashes if the garbage collector sets one while the application sets another."""
+    with Client(node.address) as registry:
+        manager = registry.lock("lock/collected")
+        manager.__enter__()
+        collector = Context()
+        collector.run(manager.__exit__, None, None, None)
+    assert [] == list(collector)
