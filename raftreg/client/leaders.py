@@ -7,10 +7,9 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
-from raftreg.client.errors import LockLost, Unavailable, Unknown
+from raftreg.client.errors import LockLost
 from raftreg.client.locks import Lock
 from raftreg.client.sync_locks import BlockingLock, check_runs_when_called
-from raftreg.errors import Refused
 
 log = logging.getLogger("raftreg.client")
 
@@ -25,17 +24,11 @@ class LeaderLock(Lock):
     _has_started = False
     _may_deadlock = False  # A candidate is meant to wait for as long as the leader runs.
 
-    async def _first_attempt(self) -> bool:
+    async def _first_attempt(self, *, waits_through_outage: bool) -> bool:
         if self._has_started:
             return False  # After a loss, even a rejection is retried, since an operator may undo its cause.
         self._has_started = True
-        try:
-            return await self._attempt()
-        except (Unavailable, Unknown, Refused) as error:
-            if isinstance(error, Refused) and error.status < 500:
-                raise
-            self._state.fail(error)
-            return False
+        return await super()._first_attempt(waits_through_outage=True)
 
 
 class Leadership:

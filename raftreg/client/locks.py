@@ -11,7 +11,7 @@ from typing import Final, Literal, Self
 
 from raftreg.client.blocking_queries import REJECTION_GRACE_S, responses
 from raftreg.client.blocks import run_to_completion
-from raftreg.client.errors import Busy, LockLost
+from raftreg.client.errors import Busy, LockLost, Unavailable, Unknown
 from raftreg.client.failover import RegistryRequest
 from raftreg.client.kv import entry_of
 from raftreg.client.lock_keys import (
@@ -169,14 +169,8 @@ class Lock:
         await self._take_turn(deadline)
         try:
             self._on_exit.enter_context(self._requests.watches.including(self._state))
-            try:
-                # The first attempt has no deadline, so that `wait=0` can succeed.
-                is_held = await self._first_attempt()
-            except RaftregError:
-                if not is_queued:
-                    raise
-                is_held = False  # A caller that was already waiting goes on waiting through an outage.
-            if not is_held:
+            # The first attempt has no deadline, so that `wait=0` can succeed.
+            if not await self._first_attempt(waits_through_outage=is_queued):
                 await self._acquire_by(deadline)
         except BaseException:
             await self._exit(_RELEASE_S)
@@ -215,9 +209,19 @@ class Lock:
         self._earlier_cancellations = task.cancelling()
         self._has_cancelled_task = False
 
-    async def _first_attempt(self) -> bool:
-        """Unlike later attempts, this one passes its errors to the caller, who may have a request to respond to."""
-        return await self._attempt()
+    async def _first_attempt(self, *, waits_through_outage: bool) -> bool:
+        """Unlike later attempts, this one passes its errors to the caller, who may have a request to respond to.
+
+        A rejection is raised even with `waits_through_outage`, because the token may never have had the permission.
+        """
+        try:
+            return await self._attempt()
+        except (Unavailable, Unknown, Refused) as error:
+            is_rejection = isinstance(error, Refused) and error.status < 500
+            if is_rejection or not waits_through_outage:
+                raise
+            self._state.fail(error)
+            return False
 
     async def _acquire_by(self, deadline: float | None) -> None:
         """Wait for the lock, also through outages. Raises Busy at the deadline."""

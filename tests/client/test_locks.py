@@ -15,12 +15,13 @@ import httpx
 import pytest
 from fastapi import Depends, FastAPI
 
-from raftreg.client import AsyncClient, Busy, Client, LockLost, Unavailable
+from raftreg.client import AsyncClient, Busy, Client, Denied, LockLost, Unavailable
 from raftreg.client.lock_keys import LOCK_FLAG, SEMAPHORE_FLAG
 from raftreg.client.loop_thread import LoopThread, shared_loop_thread
 from raftreg.errors import Refused
 from tests.asynchronous import until
 from tests.client.following import logged
+from tests.client.nodes import answering, nodes
 from tests.e2e.cluster import request, wait_until
 
 
@@ -660,3 +661,12 @@ def test_leaving_a_block_sets_no_context_variable(node):
         collector = Context()
         collector.run(manager.__exit__, None, None, None)
     assert [] == list(collector)
+
+
+@pytest.mark.parametrize("wait", [None, 1])
+async def test_all_tasks_that_share_a_lock_object_learn_that_the_token_is_rejected(wait):
+    async with nodes(answering(403, "Permission denied")) as denying, AsyncClient(denying.urls) as registry:
+        lock = registry.lock("lock/denied", wait=wait)
+        async with asyncio.timeout(10):
+            errors = await asyncio.gather(_token(lock), _token(lock), return_exceptions=True)
+    assert [Denied, Denied] == [type(error) for error in errors]
