@@ -98,8 +98,8 @@ def async_leader(
         lock = new_lock()
         while True:
             try:
-                async with lock:
-                    with leadership._holding(lock):
+                async with lock as term:
+                    with leadership._holding(term):
                         return await function(*arguments, **named)
             except LockLost as error:
                 if error.key != key:  # The leader's own lock has logged its loss.

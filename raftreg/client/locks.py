@@ -1,6 +1,7 @@
 """Distributed locks with fencing tokens. `lock_session` explains why two holders never overlap."""
 
 import asyncio
+import copy
 import json
 import logging
 import os
@@ -59,7 +60,7 @@ class Turns:
         self._caller = caller
         self._mutex = asyncio.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._current: Lock | None = None
+        self.current: Lock | None = None
 
     @property
     def is_taken(self) -> bool:
@@ -78,22 +79,23 @@ class Turns:
                 await self._mutex.acquire()
         except TimeoutError:
             raise Busy(lock.key, self._describe_holder()) from None
-        self._current = lock
+        self.current = lock
 
     def end(self) -> None:
-        self._current = None
+        self.current = None
         self._mutex.release()
 
     def _describe_holder(self) -> str:
-        if self._current is not None and self._current._holder is not None:
-            return self._current._holder
+        if self.current is not None and self.current._holder is not None:
+            return self.current._holder
         return f"another {self._caller} of this program"
 
 
 class Lock:
     """A distributed lock, held for the duration of an `async with` block.
 
-    Tasks that share one object take turns. The lock is not reentrant.
+    Tasks that share one object take turns. The lock is not reentrant. The shared object describes whichever block is
+    open, and the value after `as` describes only its own block.
     """
 
     def __init__(
@@ -156,7 +158,16 @@ class Lock:
         async with waiters.waiting(self.key, may_deadlock=self._may_deadlock):
             await self._enter()
         self._on_exit.enter_context(waiters.holding(self.key))
-        return self
+        return self._copy_for_block()
+
+    def _copy_for_block(self) -> Self:
+        """Return a lock that stays with this session, so that a thread that outlives the block is fenced off."""
+        lock = copy.copy(self)
+        lock._reset()
+        lock._turns = self._turns
+        lock._session = self._session
+        lock._token = self._token
+        return lock
 
     @property
     def _may_deadlock(self) -> bool:
@@ -180,8 +191,13 @@ class Lock:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Release the lock. If it was lost, raise LockLost, unless the block has an exception of its own."""
-        if self._pid != os.getpid() or self._task is None:
-            return  # This is a forked child, and its parent has entered the block.
+        # In a forked child, the parent has entered the block.
+        if self._pid == os.getpid() and self._turns.current is not None:
+            await self._turns.current._end_block(error)
+
+    async def _end_block(self, error: BaseException | None) -> None:
+        if self._task is None:
+            return  # The release has begun already.
         if self.held:
             await self._exit(_RELEASE_S)
             return
@@ -200,11 +216,13 @@ class Lock:
         """Wait for the other tasks or threads that use this object."""
         task = asyncio.current_task()
         assert task is not None
-        if task is self._task:
+        if self._turns.current is not None and task is self._turns.current._task:
             raise reentry_error(self.key)
         await self._turns.take(self, deadline)
         self._on_exit.callback(self._turns.end)
         self._task = task
+        self._session = None
+        self._token = None
         self._holder = None
         self._earlier_cancellations = task.cancelling()
         self._has_cancelled_task = False

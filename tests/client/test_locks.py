@@ -5,7 +5,7 @@ import json
 import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextvars import Context
+from contextvars import Context, copy_context
 from dataclasses import dataclass
 from enum import Enum
 from fractions import Fraction
@@ -15,7 +15,7 @@ import httpx
 import pytest
 from fastapi import Depends, FastAPI
 
-from raftreg.client import AsyncClient, Busy, Client, Denied, LockLost, Unavailable
+from raftreg.client import AsyncClient, Busy, Client, Denied, LockLost, Put, Unavailable
 from raftreg.client.lock_keys import LOCK_FLAG, SEMAPHORE_FLAG
 from raftreg.client.loop_thread import LoopThread, shared_loop_thread
 from raftreg.errors import Refused
@@ -670,3 +670,43 @@ async def test_all_tasks_that_share_a_lock_object_learn_that_the_token_is_reject
         async with asyncio.timeout(10):
             errors = await asyncio.gather(_token(lock), _token(lock), return_exceptions=True)
     assert [Denied, Denied] == [type(error) for error in errors]
+
+
+async def test_work_that_outlives_its_block_cannot_use_the_lock_of_the_next_block(node):
+    """A cancellation ends the block, but not a thread that it started, such as a synchronous FastAPI endpoint."""
+    async with AsyncClient(node.address) as registry:
+        shared = registry.lock("lock/outlived")
+        async with shared as previous:
+            pass
+        async with shared as current:
+            assert shared.token == current.token
+            assert not previous.held
+            with pytest.raises(LockLost):
+                await registry.kv.txn([Put("lock/outlived-data", "stale")], lock=previous)
+
+
+async def test_the_value_of_a_block_works_as_the_lock_object(node):
+    async with AsyncClient(node.address) as registry:
+        lock = await registry.lock("lock/value", wait=0).__aenter__()
+        with pytest.raises(RuntimeError, match="not reentrant"):
+            await _token(lock)
+        await lock.__aexit__(None, None, None)
+        async with lock:
+            assert lock.held
+        assert await registry.kv.get(lock.key) is None
+
+
+async def test_a_thread_of_the_previous_term_stays_deposed_when_its_program_leads_again(node):
+    registry = AsyncClient(node.address)
+    contexts = []
+
+    @registry.leader("lead/terms")
+    async def work():
+        contexts.append(copy_context())  # as `asyncio.to_thread` does
+        if len(contexts) == 1:
+            await registry.kv.delete("lead/terms")
+            await asyncio.sleep(60)
+        return [context.run(lambda: work.lock.held) for context in contexts]
+
+    async with registry:
+        assert [False, True] == await work()
