@@ -5,6 +5,7 @@ import copy
 import json
 import logging
 import os
+import sys
 from contextlib import ExitStack, aclosing, suppress
 from numbers import Real
 from types import TracebackType
@@ -123,7 +124,7 @@ class Lock:
         self._token: int | None = None
         self._holder: str | None = None  # the other program while this one waits; empty if it has no name
         self._earlier_cancellations = 0
-        self._has_cancelled_task = False
+        self._cancellations_at_loss: int | None = None  # None unless this lock has cancelled the task
 
     @property
     def held(self) -> bool:
@@ -202,7 +203,11 @@ class Lock:
             await self._exit(_RELEASE_S)
             return
         is_own_cancellation = False
-        if self._has_cancelled_task:
+        if self._cancellations_at_loss is not None:
+            if sys.version_info < (3, 13) and _is_only_a_loss(error, self.key):
+                # In these versions, a TaskGroup whose task fails may cancel its parent and never call `uncancel`.
+                for _ in range(self._cancellations_at_loss - self._earlier_cancellations):
+                    self._task.uncancel()
             # As in asyncio.timeout: an outside cancellation must still propagate.
             has_no_other = self._task.uncancel() <= self._earlier_cancellations
             is_own_cancellation = has_no_other and isinstance(error, asyncio.CancelledError)
@@ -225,7 +230,7 @@ class Lock:
         self._token = None
         self._holder = None
         self._earlier_cancellations = task.cancelling()
-        self._has_cancelled_task = False
+        self._cancellations_at_loss = None
 
     async def _first_attempt(self, *, waits_through_outage: bool) -> bool:
         """Unlike later attempts, this one passes its errors to the caller, who may have a request to respond to.
@@ -335,8 +340,8 @@ class Lock:
         self._report_loss(reason)
         assert self._task is not None
         # In the synchronous client, this task has ended with the acquisition, so the cancellation has no effect.
-        self._has_cancelled_task = True
-        self._task.cancel()
+        self._cancellations_at_loss = self._task.cancelling()
+        self._task.cancel(str(LockLost(self.key)))
 
     def _report_loss(self, reason: str) -> None:
         text = f"The lock {self.key!r} is lost, and another program may hold it. {reason}"
@@ -389,6 +394,16 @@ class Lock:
         """Delete the key, unless it has changed since `entry` was read."""
         request = RegistryRequest("DELETE", f"/v1/kv/{self.key}", {"cas": entry.modify_index})
         await self._requests.send(request, timeout_s)
+
+
+def _is_only_a_loss(error: BaseException | None, key: str) -> bool:
+    """Return whether the loss of this key cancelled the block, and no other cancellation was being handled then."""
+    is_from_loss = []
+    while error is not None:
+        if isinstance(error, asyncio.CancelledError):
+            is_from_loss.append(error.args == (str(LockLost(key)),))
+        error = error.__context__
+    return bool(is_from_loss) and all(is_from_loss)
 
 
 def reentry_error(key: str) -> RuntimeError:

@@ -710,3 +710,51 @@ async def test_a_thread_of_the_previous_term_stays_deposed_when_its_program_lead
 
     async with registry:
         assert [False, True] == await work()
+
+
+async def test_a_loss_raises_lock_lost_after_a_task_group_has_failed(node):
+    """Otherwise a leader function ends as cancelled, and its program is no longer a candidate."""
+
+    async def fail():
+        raise ValueError
+
+    async def work(registry):
+        async with registry.lock("lock/group") as lock:
+            with pytest.raises(ExceptionGroup):
+                async with asyncio.TaskGroup() as jobs:
+                    jobs.create_task(fail())
+            await registry.kv.delete(lock.key)
+            await asyncio.sleep(60)
+
+    async with AsyncClient(node.address) as registry:
+        task = asyncio.create_task(work(registry))
+        (error,) = await asyncio.gather(task, return_exceptions=True)
+    assert isinstance(error, LockLost)
+    assert 0 == task.cancelling(), "in Python 3.11.2, the next timeout would end the task"
+
+
+async def test_a_loss_does_not_hide_the_cancellation_of_a_block_that_cleans_up(node):
+    async def work(registry):
+        async with registry.lock("lock/cleanup") as lock:
+            try:
+                asyncio.current_task().cancel()
+                await asyncio.sleep(60)
+            finally:
+                await registry.kv.delete(lock.key)
+                await asyncio.sleep(60)
+
+    async with AsyncClient(node.address) as registry:
+        (error,) = await asyncio.gather(work(registry), return_exceptions=True)
+    assert isinstance(error, asyncio.CancelledError)
+
+
+async def test_the_loss_of_an_inner_lock_does_not_hide_that_of_the_outer_lock(node):
+    async def work(registry):
+        async with registry.lock("lock/both-outer") as outer, registry.lock("lock/both-inner") as inner:
+            outer._session._lose("An outage.")
+            asyncio.get_running_loop().call_soon(inner._session._lose, "The same outage.")
+            await asyncio.sleep(60)
+
+    async with AsyncClient(node.address) as registry:
+        with pytest.raises(LockLost, match="both-outer"):
+            await work(registry)
