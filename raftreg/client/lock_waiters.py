@@ -5,6 +5,7 @@ import logging
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from typing import Final, NamedTuple
+from weakref import WeakValueDictionary
 
 log = logging.getLogger("raftreg.client")
 
@@ -18,11 +19,19 @@ class _Wait(NamedTuple):
     ended: asyncio.Future[None]  # done once the task has left the wait
 
 
+_QueueId = tuple[asyncio.AbstractEventLoop, str]
+
+
 class LockWaiters:
     """All waits for a lock of one client."""
 
     def __init__(self) -> None:
         self._waits: set[_Wait] = set()
+        self._queues: WeakValueDictionary[_QueueId, asyncio.Lock] = WeakValueDictionary()
+
+    def queue(self, key: str) -> asyncio.Lock:
+        """Return the mutex at which the waiters for a key line up. A forked child has another loop, so its own."""
+        return self._queues.setdefault((asyncio.get_running_loop(), key), asyncio.Lock())
 
     @asynccontextmanager
     async def waiting(self, key: str, *, may_deadlock: bool) -> AsyncIterator[None]:

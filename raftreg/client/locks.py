@@ -6,7 +6,7 @@ import json
 import logging
 import os
 import sys
-from contextlib import ExitStack, aclosing, suppress
+from contextlib import AbstractAsyncContextManager, ExitStack, aclosing, nullcontext, suppress
 from numbers import Real
 from types import TracebackType
 from typing import Final, Literal, Self
@@ -249,13 +249,13 @@ class Lock:
     async def _acquire_by(self, deadline: float | None) -> None:
         """Wait for the lock, also through outages. Raises Busy at the deadline."""
         try:
-            async with asyncio.timeout_at(deadline):
+            async with asyncio.timeout_at(deadline), self._place_in_queue():
                 while self._token is None:
                     await self._wait_until_free()
-                    # A lock delay may block a lock that has no holder, so do not spin.
-                    await asyncio.sleep(_PAUSE_S * self._clock.uniform(0.0, 1.0))
                     try:
-                        await self._attempt()
+                        if not await self._attempt():
+                            # A lock delay may block a lock that has no holder, so do not spin.
+                            await asyncio.sleep(_PAUSE_S * self._clock.uniform(0.0, 1.0))
                     except RaftregError as error:
                         # This excludes the subclass Denied, because the permission may still be granted.
                         if type(error) is Refused and error.status in (409, 413):
@@ -264,6 +264,17 @@ class Lock:
                         await self._requests.watches.pause()
         except TimeoutError:
             raise Busy(self.key, self._holder or "") from None
+
+    def _place_in_queue(self) -> AbstractAsyncContextManager[None]:
+        """Let one waiter of this client compete at a time. Otherwise each release costs requests for all of them."""
+        session = self._session
+        if session is None or not session.is_valid or self._state.failure is not None:
+            # A failed or slow attempt may have locked the key. The waiters ahead would then wait for this one.
+            return nullcontext()
+        queue = self._requests.lock_waiters.queue(self.key)
+        if queue.locked():
+            session.stop()  # It holds nothing, and the next attempt replaces it.
+        return queue
 
     async def _wait_until_free(self) -> None:
         request = RegistryRequest("GET", f"/v1/kv/{self.key}", accept=(200, 404))

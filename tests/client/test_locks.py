@@ -15,7 +15,7 @@ import httpx
 import pytest
 from fastapi import Depends, FastAPI
 
-from raftreg.client import AsyncClient, Busy, Client, Denied, LockLost, Put, Unavailable
+from raftreg.client import AsyncClient, Busy, Client, Denied, LockLost, Put, Unavailable, Unknown
 from raftreg.client.lock_keys import LOCK_FLAG, SEMAPHORE_FLAG
 from raftreg.client.loop_thread import LoopThread, shared_loop_thread
 from raftreg.errors import Refused
@@ -758,3 +758,31 @@ async def test_the_loss_of_an_inner_lock_does_not_hide_that_of_the_outer_lock(no
     async with AsyncClient(node.address) as registry:
         with pytest.raises(LockLost, match="both-outer"):
             await work(registry)
+
+
+async def test_a_release_does_not_make_all_waiters_of_a_client_compete(node):
+    async def work(registry):
+        async with registry.lock("lock/queue"):
+            await asyncio.sleep(0.02)
+
+    waiters = 60
+    async with AsyncClient(node.address) as registry, asyncio.timeout(120):
+        await asyncio.gather(*(work(registry) for _ in range(waiters)))
+        # A waiter needs about 15 requests for its two attempts, its wait and its release.
+        assert registry.stats.requests < 20 * waiters
+    assert [] == sessions_for(node, "lock/queue")
+
+
+async def test_a_waiter_whose_attempt_may_have_succeeded_does_not_queue_behind_another(node, monkeypatch):
+    async def succeed_without_a_response(entry, session):
+        monkeypatch.undo()
+        await candidate._lock_key(entry, session)
+        other = registry.lock(candidate.key)
+        tasks.create_task(_token(other))
+        await until(lambda: other._holder)
+        raise Unknown("PUT /v1/txn", 5)
+
+    async with AsyncClient(node.address) as registry, asyncio.timeout(30), asyncio.TaskGroup() as tasks:
+        candidate = registry._leader_lock("lock/unknown", 600)
+        monkeypatch.setattr(candidate, "_lock_key", succeed_without_a_response)
+        assert await _token(candidate) > 0
