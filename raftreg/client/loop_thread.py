@@ -1,7 +1,7 @@
 """A background event loop thread, shared by all synchronous clients of a process.
 
 It works alongside any other event loop, such as Jupyter's. It is paused during a fork, so that none of its threads is
-running, and the child starts a new loop.
+running, and the child starts a new loop. Under gevent it is a greenlet, which needs no pause.
 """
 
 import asyncio
@@ -103,12 +103,13 @@ class LoopThread:
     def start(self) -> None:
         """Run the loop in a new thread."""
         _subscribe_to_gevent()
+        self.is_greenlet = is_patched_by_gevent("threading")
         self._thread = threading.Thread(target=self._run_loop, name="raftreg client", daemon=True)
         self._thread.start()
 
     def _run_loop(self) -> None:
         block_sigterm()
-        if is_patched_by_gevent("threading"):
+        if self.is_greenlet:
             self._update_selector()
         with loop_hidden_from_other_greenlets():
             self._loop.run_forever()
@@ -178,6 +179,11 @@ class LoopThread:
 
         The sockets and the selector are shared with the parent, so their descriptors are redirected to /dev/null.
         """
+        if self.is_greenlet:
+            # Unlike a thread, a greenlet survives the fork. Block it before it runs any of the parent's callbacks.
+            self._loop._ready.clear()  # type: ignore[attr-defined]  # asyncio has no public API for this
+            never_set = threading.Event()
+            self.call_soon(never_set.wait)
         devnull = os.open(os.devnull, os.O_RDWR)
         descriptors = [key.fd for key in self._selector.get_map().values()]
         if hasattr(self._selector, "fileno"):  # epoll and kqueue have a descriptor of their own
@@ -248,11 +254,15 @@ def is_on_shared_loop() -> bool:
 
 
 def _before_fork() -> None:
-    """Pause the loop. The lock stays held until `_after_in_parent`, so that no thread starts a loop meanwhile."""
+    """Pause the loop. The lock stays held until `_after_in_parent`, so that no thread starts a loop meanwhile.
+
+    A greenlet is not paused. Waiting for it would let other greenlets fork inside this hook, and Python would ignore
+    a `gevent.Timeout` that expires here.
+    """
     process = _this_process()
     process.lock.acquire()
     process.fork_depth += 1
-    if process.fork_depth == 1 and process.loop_thread is not None:
+    if process.fork_depth == 1 and process.loop_thread is not None and not process.loop_thread.is_greenlet:
         process.loop_thread.stop()
 
 
@@ -260,7 +270,11 @@ def _after_in_parent() -> None:
     process = _this_process()
     process.fork_depth -= 1
     try:
-        if process.fork_depth == 0 and process.loop_thread is not None:
+        if (
+            process.fork_depth == 0
+            and process.loop_thread is not None
+            and not process.loop_thread.is_greenlet
+        ):
             process.loop_thread.start()
     finally:
         process.lock.release()

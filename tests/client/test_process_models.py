@@ -388,6 +388,58 @@ def test_gevent_may_patch_after_the_first_call(run, first):
     assert "[0, 2]" == run(program, first=first)
 
 
+def test_greenlets_start_subprocesses_at_once_after_a_late_patch(run):
+    program = """
+        signal.alarm(30)
+        registry = Client()
+        registry.kv.put(KEY, "1")
+        import gevent.monkey, subprocess
+        gevent.monkey.patch_all(ssl=False)
+        def handle_request():
+            subprocess.run(["true"])
+            return registry.kv.get(KEY).text
+        requests = [gevent.spawn(handle_request) for _ in range(3)]
+        print(*(request.get() for request in requests))
+    """
+    assert "1 1 1" == run(program, first="import gevent")
+
+
+def test_gevent_timeout_at_the_start_of_a_subprocess_reaches_the_application(run):
+    """Python ignores exceptions in fork hooks, so a hook must not wait for other greenlets."""
+    program = """
+        import gevent, subprocess
+        signal.alarm(30)
+        registry = Client()
+        registry.kv.put(KEY, "1")
+        try:
+            with gevent.Timeout(0):
+                subprocess.run(["sleep", "0.2"])
+        except gevent.Timeout:
+            print(registry.kv.get(KEY).text)
+    """
+    assert "1" == run(program, first="from gevent import monkey; monkey.patch_all()")
+
+
+def test_forked_child_does_not_run_its_parents_loop_under_gevent(run):
+    program = """
+        from raftreg.client.loop_thread import shared_loop_thread
+        pids = set()
+        async def record_pid():
+            while True:
+                pids.add(os.getpid())
+                await asyncio.sleep(0.01)
+        registry = Client()
+        shared_loop_thread().submit(record_pid())
+        registry.kv.put(KEY, "1")
+        if os.fork() == 0:
+            time.sleep(0.1)
+            print(os.getpid() in pids, registry.kv.get(KEY).text)
+        else:
+            os.wait()
+    """
+    assert "False 1" == run(program, first="from gevent import monkey; monkey.patch_all()")
+
+
 def test_names_resolve_and_watches_run_after_the_main_thread_has_ended(run, node, tmp_path):
     program = f"""
         def work():
