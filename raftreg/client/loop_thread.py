@@ -111,8 +111,18 @@ class LoopThread:
         block_sigterm()
         if self.is_greenlet:
             self._update_selector()
-        with loop_hidden_from_other_greenlets():
-            self._loop.run_forever()
+        while True:
+            try:
+                with loop_hidden_from_other_greenlets():
+                    self._loop.run_forever()
+                return
+            except (KeyboardInterrupt, SystemExit) as error:
+                if not self.is_greenlet:
+                    raise
+                # A signal handler raises in whichever greenlet is running. The exception is meant for the main
+                # greenlet, which still needs this loop to leave its blocks.
+                gevent = sys.modules["gevent"]
+                gevent.kill(gevent.get_hub().parent, error)
 
     def _update_selector(self) -> None:
         """Replace a selector from before gevent's patches, which would block all greenlets of its thread."""

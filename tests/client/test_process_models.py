@@ -440,6 +440,23 @@ def test_forked_child_does_not_run_its_parents_loop_under_gevent(run):
     assert "False 1" == run(program, first="from gevent import monkey; monkey.patch_all()")
 
 
+@pytest.mark.parametrize("handler", ["signal.default_int_handler", "lambda *_: sys.exit()"])
+def test_signal_that_interrupts_the_loops_greenlet_reaches_the_application(run, handler):
+    program = f"""
+        from raftreg.client.loop_thread import shared_loop_thread
+        signal.alarm(30)
+        signal.signal(signal.SIGINT, {handler})
+        registry = Client()
+        registry.kv.put(KEY, "1")
+        try:
+            shared_loop_thread().call_soon(lambda: signal.raise_signal(signal.SIGINT))
+            time.sleep(5)
+        except (KeyboardInterrupt, SystemExit):
+            print(registry.kv.get(KEY).text)
+    """
+    assert "1" == run(program, first="from gevent import monkey; monkey.patch_all()")
+
+
 def test_names_resolve_and_watches_run_after_the_main_thread_has_ended(run, node, tmp_path):
     program = f"""
         def work():
