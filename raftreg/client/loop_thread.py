@@ -21,10 +21,10 @@ import raftreg.client.uwsgi_hooks as uwsgi_hooks
 from raftreg.client.threads import (
     DaemonExecutor,
     GreenletWaiter,
+    HiddenLoop,
     ThreadWaiter,
     block_sigterm,
     is_patched_by_gevent,
-    loop_hidden_from_other_greenlets,
 )
 
 T = TypeVar("T")
@@ -104,6 +104,7 @@ class LoopThread:
         """Run the loop in a new thread."""
         _subscribe_to_gevent()
         self.is_greenlet = is_patched_by_gevent("threading")
+        self._hidden_loop = HiddenLoop(self._loop)
         self._thread = threading.Thread(target=self._run_loop, name="raftreg client", daemon=True)
         self._thread.start()
 
@@ -111,10 +112,13 @@ class LoopThread:
         block_sigterm()
         if self.is_greenlet:
             self._update_selector()
+        with self._hidden_loop:
+            self._run_until_stopped()
+
+    def _run_until_stopped(self) -> None:
         while True:
             try:
-                with loop_hidden_from_other_greenlets():
-                    self._loop.run_forever()
+                self._loop.run_forever()
                 return
             except (KeyboardInterrupt, SystemExit) as error:
                 if not self.is_greenlet:
@@ -152,6 +156,7 @@ class LoopThread:
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Return the result of a coroutine. An exception in the calling thread, such as Ctrl-C, cancels it."""
+        self._hidden_loop.restore_tracer()
         if self.is_current:
             coroutine.close()
             raise RuntimeError("a synchronous client cannot be used inside a callback of the client")

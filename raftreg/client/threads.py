@@ -5,9 +5,8 @@ import importlib
 import signal
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import contextmanager
 from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
@@ -120,38 +119,51 @@ class DaemonExecutor(ThreadPoolExecutor):
             thread.join(timeout_s)
 
 
-@contextmanager
-def loop_hidden_from_other_greenlets() -> Iterator[None]:
-    """Give this greenlet a running event loop of its own. Does nothing in a real thread.
+class HiddenLoop:
+    """Hides an event loop from all greenlets but the one inside this block. Does nothing in a real thread.
 
     gevent turns threads into greenlets, but asyncio records the running loop for the real thread. The application
     would see the client's loop, and Django rejects all database queries while a loop is running.
     """
-    if not _is_in_greenlet():
-        yield
-        return
-    greenlet = sys.modules["greenlet"]
-    own_greenlet = greenlet.getcurrent()
-    hidden_loop: asyncio.AbstractEventLoop | None = None
 
-    def swap_loops() -> None:
-        nonlocal hidden_loop
-        visible_loop = asyncio._get_running_loop()
-        asyncio._set_running_loop(hidden_loop)
-        hidden_loop = visible_loop
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._application_loop: asyncio.AbstractEventLoop | None = None
+        self._owner: object = None  # the greenlet inside the block
+        self._native_thread_id = threading.get_native_id()
 
-    def on_switch(event: str, origin_and_target: tuple[object, object]) -> None:
-        if own_greenlet in origin_and_target:
-            swap_loops()
-        if previous_tracer is not None:
-            previous_tracer(event, origin_and_target)
+    def __enter__(self) -> None:
+        if _is_in_greenlet():
+            greenlet = sys.modules["greenlet"]
+            self._owner = greenlet.getcurrent()
+            self._application_loop = asyncio._get_running_loop()
+            asyncio._set_running_loop(None)
+            self._previous_tracer = greenlet.settrace(self._on_switch)
 
-    swap_loops()
-    previous_tracer = greenlet.settrace(on_switch)
-    try:
-        yield
-    finally:
-        own_greenlet = None
-        swap_loops()
-        if greenlet.gettrace() is on_switch:
-            greenlet.settrace(previous_tracer)
+    def __exit__(self, *exception: object) -> None:
+        if self._owner is not None:
+            greenlet = sys.modules["greenlet"]
+            self._owner = None
+            asyncio._set_running_loop(self._application_loop)
+            if greenlet.gettrace() == self._on_switch:
+                greenlet.settrace(self._previous_tracer)
+
+    def restore_tracer(self) -> None:
+        """Install the tracer again if greenlet has removed it, which happens when Ctrl-C interrupts the tracer."""
+        if self._owner is None:
+            return
+        greenlet = sys.modules["greenlet"]
+        if greenlet.gettrace() is None and threading.get_native_id() == self._native_thread_id:
+            greenlet.settrace(self._on_switch)
+            if greenlet.getcurrent() is not self._owner and asyncio._get_running_loop() is self._loop:
+                asyncio._set_running_loop(self._application_loop)
+
+    def _on_switch(self, event: str, origin_and_target: tuple[object, object]) -> None:
+        origin, target = origin_and_target
+        if origin is self._owner:
+            asyncio._set_running_loop(self._application_loop)
+        if target is self._owner:
+            self._application_loop = asyncio._get_running_loop()
+            asyncio._set_running_loop(self._loop)
+        if self._previous_tracer is not None:
+            self._previous_tracer(event, origin_and_target)

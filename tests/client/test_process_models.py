@@ -457,6 +457,24 @@ def test_signal_that_interrupts_the_loops_greenlet_reaches_the_application(run, 
     assert "1" == run(program, first="from gevent import monkey; monkey.patch_all()")
 
 
+@pytest.mark.parametrize("call", ["lose_tracer()", "shared_loop_thread().call_soon(lose_tracer)"])
+def test_client_works_after_greenlet_has_removed_its_tracer(run, call):
+    """greenlet removes a tracer that raises, as any Python function does if Ctrl-C interrupts it."""
+    program = f"""
+        import greenlet
+        from raftreg.client.loop_thread import shared_loop_thread
+        def lose_tracer():
+            greenlet.settrace(None)
+        signal.alarm(30)
+        registry = Client()
+        registry.kv.put(KEY, "1")
+        {call}
+        time.sleep(0.05)
+        print(registry.kv.get(KEY).text, asyncio._get_running_loop())
+    """
+    assert "1 None" == run(program, first="from gevent import monkey; monkey.patch_all()")
+
+
 def test_names_resolve_and_watches_run_after_the_main_thread_has_ended(run, node, tmp_path):
     program = f"""
         def work():
