@@ -10,7 +10,7 @@ from raftreg.registry.write_timing import WriteTiming
 from raftreg.registry.writes import FORWARDED_WRITES
 from raftreg.state.commands import KVSet
 from raftreg.tracing import ServerSpan, Tracer
-from raftreg.tracing.spans import TRACED, unpack_traced
+from raftreg.tracing.spans import TRACED, Span, unpack_traced
 from tests.asynchronous import async_test
 from tests.fake_cluster import run
 
@@ -78,13 +78,20 @@ def test_tracing_creates_no_reference_cycles():
     """Full garbage collections run only once an hour."""
     tracer = Tracer(SystemClock())
     gc.collect()
-    for _ in range(100):
-        span = ServerSpan(tracer, "")
-        WriteTiming(span)
-        span.end()
-    del span
-    assert 100 == len(list(tracer.take(100)))
-    assert 0 == gc.collect()
+    gc.set_debug(gc.DEBUG_SAVEALL)
+    try:
+        for _ in range(100):
+            span = ServerSpan(tracer, "")
+            WriteTiming(span)
+            span.end()
+        del span
+        assert 100 == len(list(tracer.take(100)))
+        gc.collect()
+        # The threads of other tests' fixtures leave garbage too.
+        assert [] == [one for one in gc.garbage if isinstance(one, Span | WriteTiming)]
+    finally:
+        gc.set_debug(0)
+        gc.garbage.clear()
 
 
 @async_test(run)
