@@ -76,7 +76,7 @@ class Started:
 
     def __init__(self, name, folder, address):
         program, command = SERVERS[name]
-        sign = {AIOHTTP: "cleanup_ctx", FASTAPI: "FastAPI(", FLASK: "plugins.wsgi"}[program]
+        sign = {AIOHTTP: "cleanup_ctx", FASTAPI: "plugins.starlette", FLASK: "plugins.wsgi"}[program]
         (line,) = [one for block in programs() for one in block.code.splitlines() if sign in one]
         line = re.sub(r"port=\d+", "port=8080", line)
         self.name, self.port = name, free_port()
