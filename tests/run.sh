@@ -37,6 +37,8 @@ case ${1:-} in
     # Tests that inject faults into real processes run after the others, which keep every core busy.
     processes=(tests/{matrix,e2e,verify,bench_command,clients,ui})
     suite=("${processes[@]/#/--ignore=}")
+    # Many slow tests wait for timeouts, so it takes one more worker than cores to keep the cores busy.
+    parallel=(--numprocesses $(($(nproc 2>/dev/null || sysctl -n hw.ncpu) + 1)) --dist loadfile)
     ;;
 --clients)
     shift
