@@ -11,6 +11,7 @@ from raftreg.client.blocking_queries import responses
 from raftreg.client.failover import RegistryRequest, Reply
 from raftreg.client.records import plain_text
 from raftreg.client.supervision import ClusterReplaced, ClusterTracker, WatchState
+from raftreg.client.threads import is_patched_by_gevent
 from raftreg.client.transport import Requests
 from raftreg.client.watch import WatchSupervisor
 from raftreg.errors import Denied, Refused
@@ -78,6 +79,7 @@ class _FollowingContext(ssl.SSLContext):
         """Return the context for a new connection, with the current credentials and the caller's settings."""
         if self._owner is not None:
             return self._owner._current()
+        _check_ssl_is_unchanged()
         credentials = self.credentials()
         delegate = self._delegate
         if delegate is None or delegate.credentials != credentials:
@@ -102,6 +104,15 @@ class _FollowingContext(ssl.SSLContext):
         with private_file(credentials.leaf_pem) as path:
             context.load_cert_chain(path)
         return _Delegate(credentials, context)
+
+
+def _check_ssl_is_unchanged() -> None:
+    """Once gevent has replaced `SSLContext`, the properties of the original class raise RecursionError."""
+    if is_patched_by_gevent("ssl") and ssl.SSLContext not in _FollowingContext.__bases__:
+        raise RuntimeError(
+            "An identity cannot be used, because gevent patched `ssl` after raftreg was imported. "
+            "Call `monkey.patch_all()` first, for example at the top of gunicorn.conf.py."
+        )
 
 
 @dataclass(frozen=True)
@@ -184,6 +195,7 @@ class MeshIdentity:
 
     def _context(self, protocol: int, server_name: str | None) -> ssl.SSLContext:
         """Return a new context, because callers and HTTP libraries change its settings."""
+        _check_ssl_is_unchanged()
         context = _FollowingContext(protocol)
         context.credentials = self._credentials
         context.server_name = server_name

@@ -82,6 +82,12 @@ class LoopThread:
                 "The synchronous client needs gevent to patch threads too. "
                 "Call `monkey.patch_all()` without `thread=False`."
             )
+        if is_patched_by_gevent("threading") and not is_patched_by_gevent("selectors"):
+            # The loop would be a greenlet whose selector blocks all others.
+            raise RuntimeError(
+                "The synchronous client needs gevent to patch selectors too. "
+                "Call `monkey.patch_all()` without `select=False`."
+            )
         self._selector = selectors.DefaultSelector()
         self._loop = asyncio.SelectorEventLoop(self._selector)
         self._executor = DaemonExecutor()

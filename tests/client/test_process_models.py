@@ -355,10 +355,11 @@ def test_gevent_application_and_its_callbacks_see_no_event_loop(run):
     ("arguments", "expected"),
     [
         ("thread=False", "Call `monkey.patch_all()` without `thread=False`."),
+        ("select=False", "Call `monkey.patch_all()` without `select=False`."),
         ("thread=False, select=False", "None"),
     ],
 )
-def test_a_call_does_not_hang_if_gevent_leaves_threads_unpatched(run, arguments, expected):
+def test_a_call_does_not_hang_if_gevent_patches_only_some_modules(run, arguments, expected):
     program = """
         signal.alarm(30)
         try:
@@ -606,3 +607,22 @@ def test_errors_can_be_pickled(error):
     assert type(error) is type(copy)
     assert str(error) == str(copy)
     assert vars(error) == vars(copy)
+
+
+@pytest.mark.parametrize("use", ["identity.server_context()", "context.wrap_socket(socket.socket())"])
+def test_an_identity_says_so_if_gevent_patches_after_the_import(run, use):
+    program = f"""
+        import warnings
+        from gevent import monkey
+        from raftreg.client import MeshIdentity
+
+        identity = MeshIdentity("web")
+        context = identity.client_context("db")
+        warnings.simplefilter("ignore", monkey.MonkeyPatchWarning)
+        monkey.patch_all()
+        try:
+            {use}
+        except RuntimeError as error:
+            print(error)
+    """
+    assert "Call `monkey.patch_all()` first" in run(program)
