@@ -43,6 +43,7 @@ class _CallStats:
     failed_at: float = -math.inf
     ejected_at: float = -math.inf
     ejection_s: float = 0.0  # the length of the last ejection; 0 after a success
+    is_needed: bool = False  # whether it was called during that ejection, because others failed too
     latency_s: float = 0.0
     measured_at: float = -math.inf
     in_progress: list[float] = field(default_factory=list)  # start times, oldest first
@@ -67,11 +68,16 @@ class _CallStats:
         self.failed_at = now
         # Only calls that began after an ejection can cause the next one, so a burst counts once.
         if began < self.ejected_at + self.ejection_s:
+            if began > self.ejected_at:
+                self.is_needed = True
             return
         self.failures += 1
         if self.failures >= _FAILURES_MAX:
+            # Doubling during an outage of the whole service would leave half of it unused long after its recovery.
+            previous_s = 0.0 if self.is_needed else self.ejection_s
             self.ejected_at = now
-            self.ejection_s = min(max(2 * self.ejection_s, _EJECTION_S), _EJECTION_MAX_S)
+            self.ejection_s = min(max(2 * previous_s, _EJECTION_S), _EJECTION_MAX_S)
+            self.is_needed = False
 
 
 class RetryBudget:

@@ -145,3 +145,15 @@ def test_retries_stop_only_while_all_instances_keep_failing(calls, pause_s, is_r
     attempts = HttpAttempts(lambda error: AttemptFailure.SENT, is_repeatable=True)
     attempts.begin(ChosenInstance(ONES[0], ONES, calls))
     assert is_retried == attempts.retry_after_status(503)
+
+
+def test_all_instances_return_soon_after_a_long_outage_of_the_whole_service(calls):
+    def call_each_second(seconds, *, succeeded):
+        for _ in range(seconds):
+            calls.clock.time += 1
+            instance = round_robin(calls.usable(ONES), calls)
+            calls.end(instance, calls.begin(instance), succeeded=succeeded)
+
+    call_each_second(1200, succeeded=False)
+    call_each_second(30, succeeded=True)
+    assert ONES == list(calls.usable(ONES))
