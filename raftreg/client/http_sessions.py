@@ -5,7 +5,7 @@ import ssl
 from collections.abc import Awaitable, Callable, Hashable
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final, Literal, Self, cast
+from typing import Any, Final, Literal, cast
 
 import aiohttp
 from aiohttp import ClientHandlerType, ClientRequest, ClientResponse
@@ -194,17 +194,13 @@ class _BalancedSession(_WithoutFinalizer, aiohttp.ClientSession):
     """A session for `_BalancingMiddleware`. If it borrows its connector, it may be dropped without being closed."""
 
     # In debug mode, aiohttp warns about attributes that are not listed here.
-    ATTRS = aiohttp.ClientSession.ATTRS | {"_open_blocks"}
-    _open_blocks = 0
-
-    async def __aenter__(self) -> Self:
-        self._open_blocks += 1
-        return self
+    ATTRS = aiohttp.ClientSession.ATTRS | {"is_retired"}
+    is_retired = False  # whether `http` must create a new session, without this one's headers and cookies
 
     async def __aexit__(self, *error: object) -> None:
-        """Close the session after the last block, because `http` gives concurrent tasks the same session."""
-        self._open_blocks -= 1
-        if not self._open_blocks:
+        """Leave a session of `http` open, because other tasks may have been given the same one."""
+        self.is_retired = True
+        if self.connector_owner:
             await self.close()
 
     def _build_url(self, str_or_url: str | URL) -> URL:
@@ -227,8 +223,8 @@ class ServiceSessions:
         self._connectors: dict[str, aiohttp.TCPConnector] = {}
         self._contexts: dict[tuple[str, MeshIdentity], ssl.SSLContext] = {}
         # Sessions are cached for their cookies and default headers.
-        self._permanent: dict[Hashable, aiohttp.ClientSession] = {}
-        self._recent: dict[Hashable, aiohttp.ClientSession] = {}  # least recently used first
+        self._permanent: dict[Hashable, _BalancedSession] = {}
+        self._recent: dict[Hashable, _BalancedSession] = {}  # least recently used first
 
     def get(
         self, lookups: Lookups, balancer: Balancer, identity: MeshIdentity | None
@@ -238,7 +234,7 @@ class ServiceSessions:
         cache = self._permanent if is_permanent else self._recent
         key = balancer.service, balancer.tag, balancer.by, tuple(balancer.prefer.items()), identity
         session = cache.pop(key, None)
-        if session is None or session.closed:
+        if session is None or session.closed or session.is_retired:
             session = self._create(lookups, balancer, identity)
         cache[key] = session
         if len(self._recent) > _RECENT_SESSIONS_MAX:
@@ -257,7 +253,7 @@ class ServiceSessions:
 
     def _create(
         self, lookups: Lookups, balancer: Balancer, identity: MeshIdentity | None
-    ) -> aiohttp.ClientSession:
+    ) -> _BalancedSession:
         service = balancer.service
         tls = None
         if identity is not None:

@@ -571,7 +571,17 @@ async def test_the_end_of_one_block_does_not_close_the_session_of_another(servic
             pass
         async with http.get("/") as response:
             assert 200 == response.status
-    assert http.closed
+
+
+async def test_the_end_of_a_block_does_not_close_the_session_of_a_caller_without_one(service, node):
+    service.add(echoes)
+    async with AsyncClient(node.address) as registry:
+        stored = registry.http(service.name)
+        async with registry.http(service.name) as http:
+            http.headers["X-User"] = "ann"
+        async with stored.get("/") as response:
+            assert 200 == response.status
+        assert "X-User" not in registry.http(service.name).headers, "the next block starts afresh"
 
 
 async def test_a_hanging_instance_cannot_take_all_connections(service, node):
