@@ -23,6 +23,7 @@ __all__ = ["channel"]
 _PLACEHOLDER_TARGET: Final = "127.0.0.1:9"  # never dialled: the interceptors redirect every call
 _GRACE_S: Final = 3600.0  # for calls in progress on an instance that was removed
 _TRIES: Final = 10  # instances to try while connections fail
+_CONNECT_S: Final = 1.0  # then another instance is tried; grpcio itself gives up only after 20 s
 _POLL_S: Final = 0.05
 _STATE: Final = grpc.ChannelConnectivity
 
@@ -64,6 +65,7 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         self._registry = registry or AsyncClient()
         self._owns_registry = registry is None
         self._channels: dict[str, Any] = {}  # by host:port
+        self._connect_deadlines: dict[str, float] = {}  # by host:port
         self._closing: set[asyncio.Task[None]] = set()
         # The serializer and deserializer of each method, which grpcio does not pass to interceptors.
         self._codecs: dict[str, tuple[Any, Any]] = {}
@@ -171,23 +173,50 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
                 await asyncio.wait_for(chosen.wait_for_state_change(state), _POLL_S)
 
     async def _choose(self) -> Any:
-        """Return the channel of an instance, preferring one whose connection has not failed."""
+        """Return the channel of an instance, preferring one that is connected, and then one that still may."""
         failed: list[ServiceInstance] = []
         while True:
             choice = await self._registry._choose(self._balancer, failed)
             place = str(choice.instance)
             self._keep_only({str(one) for one in await self._registry.lookup(self._service)})
-            chosen = self._channels.get(place) or self._open(place)
-            self._channels[place] = chosen
-            if chosen.get_state(try_to_connect=True) is not _STATE.TRANSIENT_FAILURE:
-                return chosen
-            failed.append(choice.instance)
             if len(failed) >= min(len(choice.eligible), _TRIES):
-                return chosen
+                return self._last_resort(failed) or self._channel(place)
+            if await self._connect(place):
+                return self._channels[place]
+            failed.append(choice.instance)
+
+    def _channel(self, place: str) -> Any:
+        if place not in self._channels:
+            self._channels[place] = self._open(place)
+        return self._channels[place]
+
+    async def _connect(self, place: str) -> bool:
+        """Return whether an instance is connected. Calls wait only for the first `_CONNECT_S` of an attempt."""
+        chosen = self._channel(place)
+        state = chosen.get_state(try_to_connect=True)
+        now = asyncio.get_running_loop().time()
+        if state is _STATE.IDLE:
+            self._connect_deadlines[place] = now + _CONNECT_S
+        deadline = self._connect_deadlines.get(place, now)
+        if now < deadline:
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(deadline):
+                    while state in (_STATE.IDLE, _STATE.CONNECTING):
+                        await chosen.wait_for_state_change(state)
+                        if chosen not in self._channels.values():
+                            return False  # The instance was removed, and its channel closed.
+                        state = chosen.get_state()
+        return state is _STATE.READY
+
+    def _last_resort(self, instances: list[ServiceInstance]) -> Any:
+        """Return the first of their channels that was only slow to connect, or None."""
+        channels = [self._channels[str(one)] for one in instances if str(one) in self._channels]
+        return next((one for one in channels if one.get_state() is not _STATE.TRANSIENT_FAILURE), None)
 
     def _keep_only(self, places: set[str]) -> None:
         """Close the channels to other instances, once their calls have ended."""
         for place in self._channels.keys() - places:
+            self._connect_deadlines.pop(place, None)
             task = asyncio.create_task(self._channels.pop(place).close(_GRACE_S))
             self._closing.add(task)
             task.add_done_callback(self._closing.discard)

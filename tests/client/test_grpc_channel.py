@@ -1,0 +1,59 @@
+"""A gRPC channel does not start a call on an instance that it cannot connect to."""
+
+import socket
+from contextlib import asynccontextmanager
+
+import grpc
+import pytest
+
+from raftreg.client import AsyncClient, plugins
+
+
+@asynccontextmanager
+async def greeter(name):
+    """Yield the port of a server that responds with its name."""
+
+    async def greet(request, context):
+        return name
+
+    server = grpc.aio.server()
+    methods = {"Greet": grpc.unary_unary_rpc_method_handler(greet)}
+    server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("shop.Greeter", methods)])
+    port = server.add_insecure_port("127.0.0.1:0")
+    await server.start()
+    try:
+        yield port
+    finally:
+        await server.stop(None)
+
+
+@pytest.mark.parametrize("fault", ["refusing", "silent"])
+async def test_the_first_call_skips_an_unreachable_instance(node, fault):
+    service = f"{fault}-greeter"
+    with socket.socket() as unreachable:
+        unreachable.bind(("127.0.0.1", 0))
+        if fault == "silent":
+            unreachable.listen()
+        async with (
+            greeter(b"remote") as port,
+            AsyncClient(node.address) as registry,
+            plugins.grpc.channel(service, prefer={"zone": "a"}, registry=registry) as channel,
+        ):
+            node.register(service, unreachable.getsockname()[1], Meta={"zone": "a"})
+            node.register(service, port)
+            greet = channel.unary_unary("/shop.Greeter/Greet")
+            assert b"remote" == await greet(b"", timeout=5)
+            assert b"remote" == await greet(b"", timeout=0.9), "only the first call waits for 1 s"
+
+
+async def test_a_call_waits_for_the_connection_to_the_chosen_instance(node):
+    async with (
+        greeter(b"a") as first_port,
+        greeter(b"b") as second_port,
+        AsyncClient(node.address) as registry,
+        plugins.grpc.channel("two-greeters", registry=registry) as channel,
+    ):
+        node.register("two-greeters", first_port)
+        node.register("two-greeters", second_port)
+        greet = channel.unary_unary("/shop.Greeter/Greet")
+        assert {b"a", b"b"} == {await greet(b"", timeout=5) for _ in range(2)}
