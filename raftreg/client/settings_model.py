@@ -4,7 +4,8 @@ import copy
 import dataclasses
 import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, Generic, TypeVar, get_args, get_type_hints
+from functools import cached_property
+from typing import Any, Generic, NoReturn, TypeVar, get_args, get_type_hints
 
 import msgspec
 
@@ -13,11 +14,11 @@ from raftreg.client.records import Entry
 from raftreg.client.settings_values import (
     Converter,
     msgspec_converter,
+    plain_members,
     pydantic_converter,
     type_name,
-    union_members,
     untyped,
-    without_metadata,
+    without_alias,
 )
 
 T = TypeVar("T")
@@ -42,6 +43,13 @@ class MissingFields(Exception):
 
     def __init__(self, paths: Iterable[FieldPath]) -> None:
         self.paths = list(paths)
+
+
+class _SourceValues(Exception):
+    """Carries the input of a pydantic-settings model out of its constructor."""
+
+    def __init__(self, values: dict[str, Any]) -> None:
+        self.values = values
 
 
 class SettingsModel(Generic[T]):
@@ -113,11 +121,16 @@ class SettingsModel(Generic[T]):
         # A model may change its arguments, which must not affect the instance in use or the next one.
         return self._construct(self._arguments(copy.deepcopy(values)))
 
-    def _arguments(self, values: Mapping[FieldPath, Any], base: Any = None) -> dict[str, Any]:
+    def _arguments(
+        self, values: Mapping[FieldPath, Any], base: Any = None, supplied: Any = None
+    ) -> dict[str, Any]:
         """Return the constructor's arguments, with a dictionary for each folder.
 
         Fields without a value take theirs from `base`, an instance of the model or a dictionary.
+        `supplied` is what the sources of an outer pydantic-settings model, such as the environment, have for this one.
         """
+        if not isinstance(supplied, dict):
+            supplied = self._read_sources() if any(path[1:] for path in values) else {}
         arguments = self._arguments_of(base)
         arguments |= {path[0]: value for path, value in values.items() if len(path) == 1}
         for field in self._fields:
@@ -128,28 +141,36 @@ class SettingsModel(Generic[T]):
             }
             if inner or (field.is_required and field.argument not in arguments):
                 inner_base = arguments.get(field.argument)
-                if not inner_base and not self._is_default_replaced(field, values):
+                names = (*field.aliases, field.name)
+                inner_supplied = next((supplied[name] for name in names if name in supplied), None)
+                # As an argument of the constructor, a default would override the sources.
+                if not inner_base and inner_supplied is None:
                     inner_base = self._default(field)
-                arguments[field.argument] = self._folders[field.argument]._arguments(inner, inner_base)
+                folder = self._folders[field.argument]
+                arguments[field.argument] = folder._arguments(inner, inner_base, inner_supplied)
         return arguments
 
-    def _is_default_replaced(self, field: SettingsField, values: Mapping[FieldPath, Any]) -> bool:
-        """Return whether a source of pydantic-settings, such as the environment, replaces a folder's default.
+    def _read_sources(self) -> dict[str, Any]:
+        """Return the values in the sources of a pydantic-settings model. Without the keys, they may not be valid."""
+        if hasattr(self._model, "settings_customise_sources"):
+            try:
+                self._source_reader()
+            except _SourceValues as found:
+                return found.values
+        return {}
 
-        That default must not be passed to the constructor, where it would override the source.
-        """
-        if field.is_required or not hasattr(self._model, "settings_customise_sources"):
-            return False
-        required = {one.argument for one in self._fields if one.is_required}
-        others = {path: value for path, value in values.items() if len(path) == 1 or path[0] in required}
-        try:
-            without_folders: Any = self.build(others)
-        except MissingFields as missing:
-            # A default is complete, so an incomplete folder comes from a source.
-            return any(path[0] == field.argument for path in missing.paths)
-        except Exception:  # A validator needs the keys that were left out.
-            return False
-        return field.name in without_folders.model_fields_set
+    @cached_property
+    def _source_reader(self) -> Callable[[], object]:
+        """A subclass that raises its input unvalidated, which pydantic-settings has no public way to return."""
+        import pydantic
+
+        def raise_input(cls: type, values: dict[str, Any], handler: object) -> NoReturn:
+            raise _SourceValues(values)
+
+        validator = pydantic.model_validator(mode="wrap")(raise_input)
+        return type(
+            self.name, (self._model,), {"__module__": self._model.__module__, "raise_input": validator}
+        )
 
     def _construct(self, arguments: dict[str, Any]) -> T:
         if not self._is_pydantic:  # pydantic builds nested models and finds missing fields itself
@@ -187,6 +208,10 @@ class SettingsModel(Generic[T]):
             return dict(base or {})
         # pydantic does not validate defaults, so only pass what the instance was given.
         given = getattr(base, "model_fields_set", None) if self._is_pydantic else None
+        if given is not None and type(base) is not self._model:
+            # A subclass may have other defaults.
+            declared = self._model.model_fields
+            given = given | {name for name in declared if getattr(base, name) != declared[name].default}
         fields = [field for field in self._fields if given is None or field.name in given]
         return {field.argument: getattr(base, field.name) for field in fields}
 
@@ -282,6 +307,7 @@ def pydantic_errors(error: BaseException) -> list[dict[str, Any]]:
 
 def contains_secret(hint: Any, outer: tuple[object, ...] = ()) -> bool:
     """Return whether a type is or contains a secret type, such as pydantic's SecretStr."""
+    hint = without_alias(hint)
     if hint in outer:
         return False
     if hasattr(hint, "get_secret_value"):
@@ -317,7 +343,7 @@ def _hints(model: Any) -> dict[str, Any]:
 
 def _nested_model(hint: Any) -> Any:
     """Return `Database` for `Database` and for `Database | None`, if that is a model. Otherwise return None."""
-    members = [one for one in union_members(without_metadata(hint)) if one is not type(None)]
+    members = [one for one in plain_members(hint) if one is not type(None)]
     if len(members) != 1 or not _is_record(members[0]):
         return None
     return None if getattr(members[0], "__pydantic_root_model__", False) else members[0]

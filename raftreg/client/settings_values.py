@@ -43,7 +43,10 @@ def untyped(stored: bytes) -> Any:
 
 def msgspec_converter(hint: Any) -> Converter | None:
     """Return the converter for a field with this annotation, or None if the type is not supported."""
-    members = _supported_members(hint)
+    try:
+        members = _supported_members(hint)
+    except RecursionError:  # a type alias that contains itself
+        return None
     if members in ([], [types.NoneType]):
         return None
     binary_type = next((one for one in map(without_metadata, members) if one in (bytes, bytearray)), None)
@@ -76,7 +79,7 @@ def pydantic_converter(hint: Any, model_config: Mapping[str, Any], *, prefers_no
     # pydantic rejects a `config` for a type that has its own, but accepts it for a list of that type.
     list_type: Any = types.GenericAlias(list, hint)
     adapter: Any = pydantic.TypeAdapter(list_type, config=config)
-    members = [without_metadata(member) for member in union_members(without_metadata(hint))]
+    members = plain_members(hint)
     is_binary = all(member in (bytes, pydantic.SecretBytes, types.NoneType) for member in members)
 
     def is_valid(reading: Any) -> bool:
@@ -113,6 +116,23 @@ def union_members(hint: Any) -> tuple[Any, ...]:
 def without_metadata(hint: Any) -> Any:
     """Return `int` for `Annotated[int, ...]`."""
     return get_args(hint)[0] if get_origin(hint) is Annotated else hint
+
+
+def without_alias(hint: Any) -> Any:
+    """Return `int` for `Port` after `type Port = int`."""
+    # Python 3.11 lacks this class, and typing_extensions has its own.
+    if type(hint).__name__ == "TypeAliasType":
+        with contextlib.suppress(NameError):  # The type may be imported only for type checkers.
+            return without_alias(hint.__value__)
+    return hint
+
+
+def plain_members(hint: Any) -> list[Any]:
+    """Return the alternatives of a type, without aliases and `Annotated`."""
+    members = union_members(without_metadata(without_alias(hint)))
+    if members == (hint,):
+        return [hint]
+    return [one for member in members for one in plain_members(member)]
 
 
 def type_name(hint: Any) -> str:
@@ -198,6 +218,8 @@ def _supported_members(hint: Any) -> list[Any]:
     # Keep `Annotated` only if it has constraints for msgspec to check.
     if not any(isinstance(one, msgspec.Meta) for one in get_args(hint)):
         hint = without_metadata(hint)
+    if without_alias(hint) is not hint:
+        return _supported_members(without_alias(hint))
     if isinstance(hint, NewType):
         return _supported_members(hint.__supertype__)
     if hint is object:

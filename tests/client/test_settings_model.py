@@ -4,6 +4,7 @@ import dataclasses
 import enum
 import re
 import socket
+import sys
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
@@ -15,6 +16,7 @@ import msgspec
 import pydantic
 import pytest
 from pydantic_settings import BaseSettings
+from typing_extensions import TypeAliasType
 
 from raftreg.client import Entry, InvalidSettings
 from raftreg.client.valid_settings import ValidSettings
@@ -326,3 +328,81 @@ def test_a_key_in_a_folder_changes_only_its_own_field(monkeypatch, variable, as_
     if variable:
         monkeypatch.setenv("SHOP_DB__HOST", variable)
     assert Database(host=variable or "development", port=2) == load(Settings, {"db/port": "2"}).value.db
+
+
+@pytest.mark.parametrize("is_required", [False, True])
+def test_a_default_two_folders_deep_does_not_override_the_environment(monkeypatch, is_required):
+    class Database(pydantic.BaseModel):
+        host: str = "localhost"
+        port: int = 1
+
+    class Storage(pydantic.BaseModel):
+        db: Database = Database(host="development")
+
+    class Settings(BaseSettings, env_prefix="SHOP_", env_nested_delimiter="__"):
+        storage: Storage = ... if is_required else Storage()
+
+    monkeypatch.setenv("SHOP_STORAGE__DB__HOST", "production")
+    assert Database(host="production", port=2) == load(Settings, {"storage/db/port": "2"}).value.storage.db
+
+
+def test_a_validator_may_need_both_a_variable_and_a_key(monkeypatch):
+    class Database(pydantic.BaseModel):
+        host: str
+        password: str = ""
+
+        @pydantic.model_validator(mode="after")
+        def require_password(self):
+            assert self.password or self.host == "development"
+            return self
+
+    class Settings(BaseSettings, env_prefix="SHOP_", env_nested_delimiter="__"):
+        db: Database = Database(host="development")
+
+    monkeypatch.setenv("SHOP_DB__HOST", "production")
+    assert "production" == load(Settings, {"db/password": "secret"}).value.db.host
+
+
+def test_a_key_keeps_the_other_values_of_a_default_that_is_a_subclass():
+    class Database(pydantic.BaseModel):
+        host: str = "localhost"
+        port: int = 1
+
+    class Replica(Database):
+        host: str = "replica"
+
+    class Settings(pydantic.BaseModel):
+        db: Database = Replica()
+
+    assert {"host": "replica", "port": 2} == load(Settings, {"db/port": "2"}).value.db.model_dump()
+
+
+@pytest.mark.parametrize(
+    ("hint", "stored", "expected"), [(bytes, "abcd", b"abcd"), (bytes, "a\n", b"a\n"), (int | None, "", None)]
+)
+def test_a_type_alias_is_read_like_its_type(define, hint, stored, expected):
+    model = define(("setting", TypeAliasType("Alias", hint)))
+    assert expected == load(model, {"setting": stored}).value.setting
+
+
+@pytest.mark.parametrize("is_alias", [False, True])
+def test_an_alias_or_an_annotation_of_a_model_is_a_folder(define, is_alias):
+    database = define(("host", str))
+    hint = TypeAliasType("Alias", database) if is_alias else Annotated[database, "a comment"]
+    assert database(host="db1") == load(define(("db", hint | None, None)), {"db/host": "db1"}).value.db
+
+
+def test_an_alias_of_a_secret_is_masked():
+    def reject(password):
+        raise ValueError(f"{password.get_secret_value()} is too short")
+
+    hint = TypeAliasType("Password", Annotated[pydantic.SecretStr, pydantic.AfterValidator(reject)])
+    with pytest.raises(InvalidSettings, match=re.escape("*** is too short")):
+        load(pydantic.create_model("Model", password=(hint, ...)), {"password": "hunter2"})
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="needs the type statement")
+def test_a_recursive_alias_does_not_affect_other_fields(define):
+    names = {}
+    exec("type Tree = list[Tree] | int", names)
+    assert 2 == load(define(("limit", int), ("tree", names["Tree"], 0)), {"limit": "2"}).value.limit
