@@ -213,7 +213,8 @@ class SettingsModel(Generic[T]):
             declared = self._model.model_fields
             given = given | {name for name in declared if getattr(base, name) != declared[name].default}
         fields = [field for field in self._fields if given is None or field.name in given]
-        return {field.argument: getattr(base, field.name) for field in fields}
+        extra: dict[str, Any] = getattr(base, "model_extra", None) or {}
+        return extra | {field.argument: getattr(base, field.name) for field in fields}
 
     def _default(self, field: SettingsField) -> Any:
         """Return the default of a field that is a nested model, or None."""

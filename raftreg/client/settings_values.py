@@ -49,7 +49,7 @@ def msgspec_converter(hint: Any) -> Converter | None:
         return None
     if members in ([], [types.NoneType]):
         return None
-    binary_type = next((one for one in map(without_metadata, members) if one in (bytes, bytearray)), None)
+    binary_type = next(filter(_is_binary, map(without_metadata, members)), None)
 
     def convert(stored: bytes) -> Any:
         if binary_type is None:
@@ -261,6 +261,10 @@ def _convert_custom(hint: Any, value: Any) -> Any:
     if _is_built_from_text(hint) and isinstance(value, str):
         return hint(value)
     raise TypeError(f"expected {type_name(hint)}")
+
+
+def _is_binary(hint: Any) -> bool:
+    return hint in (bytes, bytearray) or (_is_pydantic_type(hint) and type_name(hint) == "SecretBytes")
 
 
 def _is_enum_of_floats(hint: Any) -> bool:

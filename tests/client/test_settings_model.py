@@ -406,3 +406,19 @@ def test_a_recursive_alias_does_not_affect_other_fields(define):
     names = {}
     exec("type Tree = list[Tree] | int", names)
     assert 2 == load(define(("limit", int), ("tree", names["Tree"], 0)), {"limit": "2"}).value.limit
+
+
+@pytest.mark.parametrize("stored", [b"key\n", b"\xff"])
+def test_secret_bytes_are_unchanged(define, stored):
+    settings = load(define(("key", pydantic.SecretBytes)), {"key": stored})
+    assert stored == settings.value.key.get_secret_value()
+
+
+def test_a_key_keeps_the_extra_fields_of_a_default():
+    class Options(pydantic.BaseModel, extra="allow"):
+        port: int = 1
+
+    class Settings(pydantic.BaseModel):
+        db: Options = Options(sslmode="require")
+
+    assert Options(port=2, sslmode="require") == load(Settings, {"db/port": "2"}).value.db
