@@ -183,7 +183,9 @@ class AsyncClient:
 
         Healthy instances whose metadata contains all pairs of `prefer` take priority. For `dc`, see `lookup`.
         """
-        return await self._lookups.of(dc).pick(service, tag, by, prefer or {}, max_age)
+        balancer = Balancer(service, tag, by, prefer or {})
+        found = await self.lookup(service, max_age=max_age, dc=dc)
+        return balancer.choose(found, self._lookups.of(dc).calls(service), ()).instance
 
     def using(
         self,

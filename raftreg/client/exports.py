@@ -25,11 +25,13 @@ from raftreg.client.registration import RegisteredProgram
 from raftreg.client.subscriptions import ChangeSubscription
 from raftreg.client.supervision import Health, WatchHealth
 from raftreg.client.sync import BlockingRegistration, BlockingSettings, Client
+from raftreg.client.sync_locks import BlockingLock
 from raftreg.client.transactions import Delete, Expect, Get, Put, TxnResult
 from raftreg.errors import Denied, RaftregError, Refused
 
 __all__ = [
     "AsyncClient",
+    "BlockingLock",
     "BlockingRegistration",
     "BlockingSettings",
     "Busy",

@@ -15,7 +15,7 @@ from raftreg.client.failover import Stats
 from raftreg.client.identity import MeshIdentity
 from raftreg.client.kv import AsyncKeyValues, KeyUpdate
 from raftreg.client.leaders import LeaderFunction, blocking_leader
-from raftreg.client.load_balancing import Picker, choose_instance, round_robin
+from raftreg.client.load_balancing import Picker, round_robin
 from raftreg.client.locks import check_lock_arguments
 from raftreg.client.loop_thread import _caller_state, shared_loop_thread
 from raftreg.client.readiness import ReadyFunction, check_synchronous
@@ -291,9 +291,10 @@ class Client(Blocking):
         dc: str | None = None,
     ) -> ServiceInstance:
         """Return a healthy instance, chosen by the load balancer `by`. See `AsyncClient.pick`."""
-        # `by` may be the application's code, which must not run on the background loop.
+        balancer = Balancer(service, tag, by, prefer or {})
         found = self.lookup(service, max_age=max_age, dc=dc)
-        return choose_instance(found, self._client._lookups.of(dc).calls(service), tag, by, prefer or {})
+        # `by` may be the application's code, which must not run on the background loop.
+        return balancer.choose(found, self._client._lookups.of(dc).calls(service), ()).instance
 
     def _choose(self, balancer: Balancer, tried: Sequence[ServiceInstance]) -> ChosenInstance:
         found = self.lookup(balancer.service)

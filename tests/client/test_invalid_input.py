@@ -158,3 +158,11 @@ def test_a_registration_may_have_a_ttl_of_weeks(node):
         registry.registered("weeks", port=server.getsockname()[1], ttl=14 * 24 * 3600, drain=0) as me,
     ):
         assert me.registered
+
+
+@pytest.mark.parametrize(("name", "value"), [("by", "random"), ("tag", ["v2"]), ("prefer", "zone")])
+async def test_pick_names_an_invalid_option_before_it_sends_a_request(name, value):
+    with pytest.raises(TypeError, match=f"^{name} must"):
+        Client("127.0.0.1:1").pick("web", **{name: value})
+    with pytest.raises(TypeError, match=f"^{name} must"):
+        await AsyncClient("127.0.0.1:1").pick("web", **{name: value})
