@@ -1,5 +1,6 @@
 """Leader election: decorates a function so that it runs in one program at a time."""
 
+import asyncio
 import functools
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
@@ -8,7 +9,7 @@ from contextvars import ContextVar
 from typing import Any, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
 from raftreg.client.errors import LockLost
-from raftreg.client.locks import Lock
+from raftreg.client.locks import Lock, cancellations_behind
 from raftreg.client.sync_locks import BlockingLock, check_runs_when_called
 
 log = logging.getLogger("raftreg.client")
@@ -96,16 +97,36 @@ def async_leader(
     @functools.wraps(function)
     async def lead(*arguments: P.args, **named: P.kwargs) -> T:
         lock = new_lock()
+        task = asyncio.current_task()
+        assert task is not None
+        earlier_cancellations = task.cancelling()
         while True:
             try:
                 async with lock as term:
                     with leadership._holding(term):
                         return await function(*arguments, **named)
-            except LockLost as error:
-                if error.key != key:  # The leader's own lock has logged its loss.
-                    log.warning("The leader function of %r starts again, because %s.", key, error)
+            except (LockLost, ExceptionGroup) as error:
+                losses = _losses(error)
+                cancellations = task.cancelling() - earlier_cancellations
+                # A fenced write in a `finally` clause replaces the cancellation that was meant to end this call.
+                is_stopping = cancellations > 0 and all(cancellations_behind(loss) for loss in losses)
+                if is_stopping or not losses:
+                    raise
+                # Before Python 3.13, a failed TaskGroup may leave the count raised, which breaks later timeouts.
+                for _ in range(cancellations):
+                    task.uncancel()
+                if losses[0].key != key:  # The leader's own lock has logged its loss.
+                    log.warning("The leader function of %r starts again, because %s.", key, losses[0])
 
     return _with_lock(lead, leadership)
+
+
+def _losses(error: Exception) -> list[LockLost]:
+    """Return the lost locks that an error or a group consists of, or none if anything else has failed."""
+    if isinstance(error, ExceptionGroup):
+        by_task = [_losses(member) for member in error.exceptions]
+        return [loss for losses in by_task for loss in losses] if all(by_task) else []
+    return [error] if isinstance(error, LockLost) else []
 
 
 def blocking_leader(function: Callable[P, T], key: str, new_lock: Callable[[], Lock]) -> LeaderFunction[P, T]:

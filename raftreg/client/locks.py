@@ -409,12 +409,23 @@ class Lock:
 
 def _is_only_a_loss(error: BaseException | None, key: str) -> bool:
     """Return whether the loss of this key cancelled the block, and no other cancellation was being handled then."""
-    is_from_loss = []
+    messages = {str(cancellation) for cancellation in cancellations_behind(error)}
+    return messages == {str(LockLost(key))}
+
+
+def cancellations_behind(error: BaseException | None) -> list[asyncio.CancelledError]:
+    """Return the cancellations among an error and those that were being handled when it was raised.
+
+    One that a timeout or a task group has turned into an error of its own is over, and does not count.
+    """
+    cancellations = []
+    is_converted = False
     while error is not None:
-        if isinstance(error, asyncio.CancelledError):
-            is_from_loss.append(error.args == (str(LockLost(key)),))
+        if isinstance(error, asyncio.CancelledError) and not is_converted:
+            cancellations.append(error)
+        is_converted = isinstance(error, TimeoutError) or error.__suppress_context__
         error = error.__context__
-    return bool(is_from_loss) and all(is_from_loss)
+    return cancellations
 
 
 def reentry_error(key: str) -> RuntimeError:
