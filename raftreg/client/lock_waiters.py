@@ -33,6 +33,10 @@ class LockWaiters:
         """Return the mutex at which the waiters for a key line up. A forked child has another loop, so its own."""
         return self._queues.setdefault((asyncio.get_running_loop(), key), asyncio.Lock())
 
+    def count(self, key: str) -> int:
+        """Return how many calls of this process wait for a key."""
+        return sum(wait.key == key for wait in self._own_waits())
+
     @asynccontextmanager
     async def waiting(self, key: str, *, may_deadlock: bool) -> AsyncIterator[None]:
         """Run a block that `interrupt` ends with RuntimeError."""

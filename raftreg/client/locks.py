@@ -180,9 +180,12 @@ class Lock:
         is_queued = self._turns.is_taken
         await self._take_turn(deadline)
         try:
-            self._on_exit.enter_context(self._requests.watches.including(self._state))
-            # The first attempt has no deadline, so that `wait=0` can succeed.
-            if not await self._first_attempt(waits_through_outage=is_queued):
+            with self._requests.watches.including(self._state):
+                # The first attempt has no deadline, so that `wait=0` can succeed.
+                is_held = await self._first_attempt(waits_through_outage=is_queued)
+            if is_held:
+                self._include_in_health()
+            else:
                 await self._acquire_by(deadline)
         except BaseException:
             await self._exit(_RELEASE_S)
@@ -250,8 +253,13 @@ class Lock:
         """Wait for the lock, also through outages. Raises Busy at the deadline."""
         try:
             async with asyncio.timeout_at(deadline), self._place_in_queue():
+                self._include_in_health()
                 while self._token is None:
                     await self._wait_until_free()
+                    # Without jitter, the program that is closest to the nodes would always win. This waiter competes
+                    # for its whole queue, so a longer queue gets a shorter pause.
+                    waiters = self._requests.lock_waiters.count(self.key)
+                    await asyncio.sleep(_PAUSE_S * self._clock.uniform(0.0, 1.0) / waiters)
                     try:
                         if not await self._attempt():
                             # A lock delay may block a lock that has no holder, so do not spin.
@@ -264,6 +272,10 @@ class Lock:
                         await self._requests.watches.pause()
         except TimeoutError:
             raise Busy(self.key, self._holder or "") from None
+
+    def _include_in_health(self) -> None:
+        """A queued waiter is left out, because it sends no requests and its age would only grow."""
+        self._on_exit.enter_context(self._requests.watches.including(self._state))
 
     def _place_in_queue(self) -> AbstractAsyncContextManager[None]:
         """Let one waiter of this client compete at a time. Otherwise each release costs requests for all of them."""

@@ -9,6 +9,7 @@ from contextvars import Context, copy_context
 from dataclasses import dataclass
 from enum import Enum
 from fractions import Fraction
+from types import SimpleNamespace
 
 import anyio
 import httpx
@@ -863,3 +864,39 @@ async def test_a_cancelled_leader_ends_even_if_its_last_fenced_write_fails(node,
         task = asyncio.create_task(work())
         with pytest.raises((LockLost, ExceptionGroup, asyncio.CancelledError)):
             await task
+
+
+async def test_a_program_with_a_slower_connection_can_win_a_released_lock(node, monkeypatch):
+    """If all waiters tried at once, the program that is closest to the nodes would win every time."""
+
+    async def attempt_from_afar():
+        await asyncio.sleep(0.05)
+        return await attempt()
+
+    monkeypatch.setattr("raftreg.client.locks._PAUSE_S", 60)
+    async with AsyncClient(node.address) as one, AsyncClient(node.address) as other, asyncio.timeout(30):
+        near = one.lock("lock/distance")
+        far = other.lock("lock/distance")
+        near._clock = SimpleNamespace(uniform=lambda low, high: high)
+        far._clock = SimpleNamespace(uniform=lambda low, high: low)
+        attempt = far._attempt
+        monkeypatch.setattr(far, "_attempt", attempt_from_afar)
+        async with one.lock("lock/distance"):
+            near_task = asyncio.create_task(_token(near))
+            far_task = asyncio.create_task(_token(far))
+            await until(lambda: near._holder and far._holder)
+        await far_task
+        assert not near_task.done()
+        near_task.cancel()
+        await asyncio.wait([near_task])
+
+
+async def test_health_leaves_out_queued_waiters_because_no_node_confirms_them(node):
+    async with AsyncClient(node.address) as registry:
+        async with asyncio.TaskGroup() as tasks, registry.lock("lock/health"):
+            waiters = [registry.lock("lock/health") for _ in range(3)]
+            for waiter in waiters:
+                tasks.create_task(_token(waiter))
+            await until(lambda: all(waiter._holder for waiter in waiters))
+            assert 2 == len(registry.health().watches), "the holder and the first waiter"
+        assert () == registry.health().watches
