@@ -42,6 +42,7 @@ _NO_SESSION: Final = "invalid session"  # in the error of a transaction
 _PAUSE_S: Final = 0.1
 _RELEASE_S: Final = 2.0  # timeout for each step of the release; after that the TTL frees the lock
 _CLEANUP_S: Final = 0.25  # the same after a loss, when the registry is probably unreachable
+_CANCEL_AGAIN_S: Final = 10.0  # the time that a block has for its own cleanup after a loss
 
 
 def check_lock_arguments(key: object, ttl: object, wait: object = None) -> None:
@@ -363,8 +364,23 @@ class Lock:
         self._report_loss(reason)
         assert self._task is not None
         # In the synchronous client, this task has ended with the acquisition, so the cancellation has no effect.
-        self._cancellations_at_loss = self._task.cancelling()
-        self._task.cancel(str(LockLost(self.key)))
+        self._cancel_block(self._task)
+
+    def _cancel_block(self, task: asyncio.Task[object]) -> None:
+        self._cancellations_at_loss = task.cancelling()
+        if task.cancel(str(LockLost(self.key))):
+            timer = task.get_loop().call_later(_CANCEL_AGAIN_S, self._cancel_block_again)
+            self._on_exit.callback(timer.cancel)
+
+    def _cancel_block_again(self) -> None:
+        """Repeat the cancellation, unless the block has ended or has called `uncancel`.
+
+        Python 3.11's `wait_for` swallows a cancellation if its result is ready too, as after a pause of the program.
+        An error during the cleanup may replace one. The block would then run beside the next holder forever.
+        """
+        if self._task is not None and self._task.cancelling() > self._earlier_cancellations:
+            self._task.uncancel()  # so that the loss counts only once
+            self._cancel_block(self._task)
 
     def _report_loss(self, reason: str) -> None:
         text = f"The lock {self.key!r} is lost, and another program may hold it. {reason}"

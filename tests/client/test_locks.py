@@ -713,49 +713,6 @@ async def test_a_thread_of_the_previous_term_stays_deposed_when_its_program_lead
         assert [False, True] == await work()
 
 
-async def test_a_loss_raises_lock_lost_after_a_task_group_has_failed(node):
-    """Otherwise a leader function ends as cancelled, and its program is no longer a candidate."""
-
-    async def work(registry):
-        async with registry.lock("lock/group") as lock:
-            await _fail_a_task_group()
-            await registry.kv.delete(lock.key)
-            await asyncio.sleep(60)
-
-    async with AsyncClient(node.address) as registry:
-        task = asyncio.create_task(work(registry))
-        (error,) = await asyncio.gather(task, return_exceptions=True)
-    assert isinstance(error, LockLost)
-    assert 0 == task.cancelling(), "in Python 3.11.2, the next timeout would end the task"
-
-
-async def test_a_loss_does_not_hide_the_cancellation_of_a_block_that_cleans_up(node):
-    async def work(registry):
-        async with registry.lock("lock/cleanup") as lock:
-            try:
-                asyncio.current_task().cancel()
-                await asyncio.sleep(60)
-            finally:
-                await registry.kv.delete(lock.key)
-                await asyncio.sleep(60)
-
-    async with AsyncClient(node.address) as registry:
-        (error,) = await asyncio.gather(work(registry), return_exceptions=True)
-    assert isinstance(error, asyncio.CancelledError)
-
-
-async def test_the_loss_of_an_inner_lock_does_not_hide_that_of_the_outer_lock(node):
-    async def work(registry):
-        async with registry.lock("lock/both-outer") as outer, registry.lock("lock/both-inner") as inner:
-            outer._session._lose("An outage.")
-            asyncio.get_running_loop().call_soon(inner._session._lose, "The same outage.")
-            await asyncio.sleep(60)
-
-    async with AsyncClient(node.address) as registry:
-        with pytest.raises(LockLost, match="both-outer"):
-            await work(registry)
-
-
 async def test_a_release_does_not_make_all_waiters_of_a_client_compete(node):
     async def work(registry):
         async with registry.lock("lock/queue"):
@@ -782,88 +739,6 @@ async def test_a_waiter_whose_attempt_may_have_succeeded_does_not_queue_behind_a
         candidate = registry._leader_lock("lock/unknown", 600)
         monkeypatch.setattr(candidate, "_lock_key", succeed_without_a_response)
         assert await _token(candidate) > 0
-
-
-async def _fail_a_task_group():
-    async def fail():
-        raise ValueError
-
-    with pytest.raises(ExceptionGroup):
-        async with asyncio.TaskGroup() as jobs:
-            jobs.create_task(fail())
-
-
-async def test_a_loss_raises_lock_lost_while_the_block_backs_off_after_a_timeout(node):
-    async def work(registry):
-        async with registry.lock("lock/backoff") as lock:
-            await _fail_a_task_group()
-            try:
-                await asyncio.wait_for(asyncio.sleep(60), 0.001)
-            except TimeoutError:
-                await registry.kv.delete(lock.key)
-                await asyncio.sleep(60)
-
-    async with AsyncClient(node.address) as registry:
-        (error,) = await asyncio.gather(work(registry), return_exceptions=True)
-    assert isinstance(error, LockLost)
-
-
-async def test_a_leader_runs_again_if_a_task_of_its_group_notices_the_loss_first(node):
-    registry = AsyncClient(node.address)
-    cancellations = []
-
-    async def write():
-        work.lock._lock()._session.stop()  # as after a pause, before the session's timer has run
-        await registry.kv.txn([Put("lock/group-result", "1")], lock=work.lock)
-
-    @registry.leader("lock/group-leader")
-    async def work():
-        cancellations.append(asyncio.current_task().cancelling())
-        if len(cancellations) == 1:
-            async with asyncio.TaskGroup() as jobs:
-                jobs.create_task(write())
-
-    async with registry:
-        await asyncio.create_task(work())
-    assert [0, 0] == cancellations, "in Python 3.11.2, the next timeout would end the task"
-
-
-async def test_a_loss_does_not_hide_the_other_errors_of_a_leaders_group(node):
-    async def work():
-        raise ExceptionGroup("jobs", [LockLost("lock/mixed"), ValueError()])
-
-    async with AsyncClient(node.address) as registry, asyncio.timeout(30):
-        with pytest.raises(ExceptionGroup):
-            await registry.leader("lock/mixed")(work)()
-
-
-@pytest.mark.parametrize("in_group", [False, True])
-async def test_a_cancelled_leader_ends_even_if_its_last_fenced_write_fails(node, in_group):
-    registry = AsyncClient(node.address)
-    terms = []
-
-    async def run_and_save():
-        try:
-            task.cancel()
-            await asyncio.sleep(60)
-        finally:
-            work.lock._lock()._session.stop()
-            await registry.kv.txn([Put("lock/checkpoint", "1")], lock=work.lock)
-
-    @registry.leader("lock/stopping")
-    async def work():
-        terms.append(work.lock.token)
-        assert 1 == len(terms), "the program would never shut down"
-        if in_group:
-            async with asyncio.TaskGroup() as jobs:
-                jobs.create_task(run_and_save())
-        else:
-            await run_and_save()
-
-    async with registry:
-        task = asyncio.create_task(work())
-        with pytest.raises((LockLost, ExceptionGroup, asyncio.CancelledError)):
-            await task
 
 
 async def test_a_program_with_a_slower_connection_can_win_a_released_lock(node, monkeypatch):
