@@ -9,7 +9,8 @@ from contextvars import ContextVar
 from typing import Any, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
 from raftreg.client.errors import LockLost
-from raftreg.client.locks import Lock, cancellations_behind
+from raftreg.client.lock_cancellation import cancellations_behind
+from raftreg.client.locks import Lock
 from raftreg.client.sync_locks import BlockingLock, check_runs_when_called
 
 log = logging.getLogger("raftreg.client")

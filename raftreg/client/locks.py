@@ -5,7 +5,6 @@ import copy
 import json
 import logging
 import os
-import sys
 from contextlib import AbstractAsyncContextManager, ExitStack, aclosing, nullcontext, suppress
 from numbers import Real
 from types import TracebackType
@@ -16,6 +15,7 @@ from raftreg.client.blocks import run_to_completion
 from raftreg.client.errors import Busy, LockLost, Unavailable, Unknown
 from raftreg.client.failover import RegistryRequest
 from raftreg.client.kv import entry_of
+from raftreg.client.lock_cancellation import LossCancellation
 from raftreg.client.lock_keys import (
     SEMAPHORE_FLAG,
     acquire_error,
@@ -42,7 +42,6 @@ _NO_SESSION: Final = "invalid session"  # in the error of a transaction
 _PAUSE_S: Final = 0.1
 _RELEASE_S: Final = 2.0  # timeout for each step of the release; after that the TTL frees the lock
 _CLEANUP_S: Final = 0.25  # the same after a loss, when the registry is probably unreachable
-_CANCEL_AGAIN_S: Final = 10.0  # the time that a block has for its own cleanup after a loss
 
 
 def check_lock_arguments(key: object, ttl: object, wait: object = None) -> None:
@@ -124,8 +123,7 @@ class Lock:
         self._session: LockSession | None = None
         self._token: int | None = None
         self._holder: str | None = None  # the other program while this one waits; empty if it has no name
-        self._earlier_cancellations = 0
-        self._cancellations_at_loss: int | None = None  # None unless this lock has cancelled the task
+        self._cancellation: LossCancellation | None = None
 
     @property
     def held(self) -> bool:
@@ -207,14 +205,8 @@ class Lock:
             await self._exit(_RELEASE_S)
             return
         is_own_cancellation = False
-        if self._cancellations_at_loss is not None:
-            if sys.version_info < (3, 13) and _is_only_a_loss(error, self.key):
-                # In these versions, a TaskGroup whose task fails may cancel its parent and never call `uncancel`.
-                for _ in range(self._cancellations_at_loss - self._earlier_cancellations):
-                    self._task.uncancel()
-            # As in asyncio.timeout: an outside cancellation must still propagate.
-            has_no_other = self._task.uncancel() <= self._earlier_cancellations
-            is_own_cancellation = has_no_other and isinstance(error, asyncio.CancelledError)
+        if self._cancellation is not None and self._cancellation.is_requested:
+            is_own_cancellation = self._cancellation.withdraw(error)
         elif self._token is not None:  # The block has noticed the loss before the session's timer ran.
             self._report_loss("It could not be renewed within its TTL.")
         await self._exit(_CLEANUP_S)
@@ -233,8 +225,7 @@ class Lock:
         self._session = None
         self._token = None
         self._holder = None
-        self._earlier_cancellations = task.cancelling()
-        self._cancellations_at_loss = None
+        self._cancellation = LossCancellation(task, self.key)
 
     async def _first_attempt(self, *, waits_through_outage: bool) -> bool:
         """Unlike later attempts, this one passes its errors to the caller, who may have a request to respond to.
@@ -362,25 +353,9 @@ class Lock:
 
     def _on_loss(self, reason: str) -> None:
         self._report_loss(reason)
-        assert self._task is not None
-        # In the synchronous client, this task has ended with the acquisition, so the cancellation has no effect.
-        self._cancel_block(self._task)
-
-    def _cancel_block(self, task: asyncio.Task[object]) -> None:
-        self._cancellations_at_loss = task.cancelling()
-        if task.cancel(str(LockLost(self.key))):
-            timer = task.get_loop().call_later(_CANCEL_AGAIN_S, self._cancel_block_again)
-            self._on_exit.callback(timer.cancel)
-
-    def _cancel_block_again(self) -> None:
-        """Repeat the cancellation, unless the block has ended or has called `uncancel`.
-
-        Python 3.11's `wait_for` swallows a cancellation if its result is ready too, as after a pause of the program.
-        An error during the cleanup may replace one. The block would then run beside the next holder forever.
-        """
-        if self._task is not None and self._task.cancelling() > self._earlier_cancellations:
-            self._task.uncancel()  # so that the loss counts only once
-            self._cancel_block(self._task)
+        assert self._cancellation is not None
+        # In the synchronous client, the task has ended with the acquisition, so the cancellation has no effect.
+        self._cancellation.request()
 
     def _report_loss(self, reason: str) -> None:
         text = f"The lock {self.key!r} is lost, and another program may hold it. {reason}"
@@ -394,6 +369,7 @@ class Lock:
         self._token = None
         self._session = None
         self._task = None
+        self._cancellation = None
         with self._on_exit.pop_all():
             if session is not None:
                 session.stop()
@@ -433,27 +409,6 @@ class Lock:
         """Delete the key, unless it has changed since `entry` was read."""
         request = RegistryRequest("DELETE", f"/v1/kv/{self.key}", {"cas": entry.modify_index})
         await self._requests.send(request, timeout_s)
-
-
-def _is_only_a_loss(error: BaseException | None, key: str) -> bool:
-    """Return whether the loss of this key cancelled the block, and no other cancellation was being handled then."""
-    messages = {str(cancellation) for cancellation in cancellations_behind(error)}
-    return messages == {str(LockLost(key))}
-
-
-def cancellations_behind(error: BaseException | None) -> list[asyncio.CancelledError]:
-    """Return the cancellations among an error and those that were being handled when it was raised.
-
-    One that a timeout or a task group has turned into an error of its own is over, and does not count.
-    """
-    cancellations = []
-    is_converted = False
-    while error is not None:
-        if isinstance(error, asyncio.CancelledError) and not is_converted:
-            cancellations.append(error)
-        is_converted = isinstance(error, TimeoutError) or error.__suppress_context__
-        error = error.__context__
-    return cancellations
 
 
 def reentry_error(key: str) -> RuntimeError:

@@ -242,7 +242,7 @@ async def test_a_block_is_cancelled_again_if_the_first_cancellation_is_swallowed
             await asyncio.sleep(5)
             raise AssertionError("the block runs beside the next holder")
 
-    monkeypatch.setattr("raftreg.client.locks._CANCEL_AGAIN_S", 0.001)
+    monkeypatch.setattr("raftreg.client.lock_cancellation._CANCEL_AGAIN_S", 0.001)
     async with AsyncClient(node.address) as registry:
         with pytest.raises(LockLost):
             await work(registry)
@@ -261,7 +261,7 @@ async def test_a_block_that_withdraws_the_cancellation_may_finish(node, monkeypa
             finished.set()
 
     finished = asyncio.Event()
-    monkeypatch.setattr("raftreg.client.locks._CANCEL_AGAIN_S", 0.02)
+    monkeypatch.setattr("raftreg.client.lock_cancellation._CANCEL_AGAIN_S", 0.02)
     async with AsyncClient(node.address) as registry:
         with pytest.raises(LockLost):
             await work(registry)
