@@ -312,7 +312,8 @@ def _after_in_child() -> None:
 
 def _subscribe_to_gevent() -> None:
     """Have gevent report a later `patch_all`. gunicorn imports gevent before it loads the application."""
-    if "gevent" in sys.modules and not is_patched_by_gevent("threading"):
+    may_patch = "gevent" in sys.modules or uwsgi_hooks.patches_with_gevent()
+    if may_patch and not is_patched_by_gevent("threading"):
         subscribers = importlib.import_module("gevent.events").subscribers
         if _pause_while_gevent_patches not in subscribers:
             subscribers.append(_pause_while_gevent_patches)

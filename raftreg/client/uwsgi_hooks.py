@@ -27,6 +27,11 @@ def starts_workers_on_demand() -> bool:
     return is_active() and any(option in sys.modules["uwsgi"].opt for option in ("cheap", "idle"))
 
 
+def patches_with_gevent() -> bool:
+    """Return whether each worker imports gevent and calls `patch_all` after the application has loaded."""
+    return is_active() and "gevent-monkey-patch" in sys.modules["uwsgi"].opt
+
+
 def is_stopping() -> bool:
     """In an exit hook, tell a shutdown from a reload or a recycled worker.
 

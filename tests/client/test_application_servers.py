@@ -192,6 +192,20 @@ def test_uwsgi_deregisters_while_its_only_worker_is_busy(processes, node, regist
 
 
 @needs_uwsgi
+@pytest.mark.parametrize("loading", ["", "--lazy-apps"])
+def test_client_survives_a_subprocess_after_uwsgi_has_patched(loading, node, registry, tmp_path, capfd):
+    port = free_port()
+    service = f"patched-{port}"
+    command = UWSGI.replace("-p2", "-p1").replace("django_shop", "subprocess_shop").format(port=port)
+    command += f" --gevent 10 --gevent-monkey-patch {loading}"
+    registry.kv.put(f"{service}/limit", "1")
+    with running(command, tmp_path, node, SERVICE=service, PORT=str(port)):
+        eventually(lambda: registry.lookup(service))
+        assert {"before": "1", "after": "1"} == describe(port)
+    assert "Traceback" not in capfd.readouterr().err
+
+
+@needs_uwsgi
 def test_uwsgi_is_registered_while_it_has_no_workers(node, registry, tmp_path, capfd):
     port = free_port()
     command = UWSGI.replace("-p2", "-p1 --cheap --idle 1").format(port=port)
