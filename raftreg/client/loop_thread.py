@@ -13,6 +13,7 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar
 
 # Its fork hooks must be registered first, or the loop's new thread would inherit the signals that they block.
@@ -60,7 +61,9 @@ class _BlockingCall(Generic[T]):
 
     def _finish(self, task: asyncio.Task[T]) -> None:
         self._task = None
-        if task.cancelled():
+        # `_run_until_stopped` has passed these two to the main greenlet. If the caller raised them too, gevent would
+        # pass them on again, and interrupt the application's cleanup.
+        if task.cancelled() or isinstance(task.exception(), KeyboardInterrupt | SystemExit):
             self._outcome.cancel()
         elif (error := task.exception()) is not None:
             self._outcome.set_exception(error)
@@ -122,26 +125,34 @@ class LoopThread:
             self._run_until_stopped()
 
     def _run_until_stopped(self) -> None:
+        forwarded: BaseException | None = None
         while True:
             try:
                 self._loop.run_forever()
                 return
-            except (KeyboardInterrupt, SystemExit) as error:
+            except (KeyboardInterrupt, SystemExit, Exception) as error:
                 if not self.is_greenlet:
                     raise
+                if error is forwarded:
+                    continue  # Each task that awaits the interrupted one raises the exception again.
+                forwarded = error
                 # A signal handler raises in whichever greenlet is running. The exception is meant for the main
                 # greenlet, which still needs this loop to leave its blocks.
                 gevent = sys.modules["gevent"]
                 gevent.kill(gevent.get_hub().parent, error)
+                self._replace_selector()  # An interrupted `select` can leave gevent's selector inconsistent.
 
     def _update_selector(self) -> None:
         """Replace a selector from before gevent's patches, which would block all greenlets of its thread."""
+        if type(self._selector) is not selectors.DefaultSelector:
+            self._replace_selector()
+
+    def _replace_selector(self) -> None:
         previous = self._selector
-        if type(previous) is selectors.DefaultSelector:
-            return
         selector = selectors.DefaultSelector()
         for key in previous.get_map().values():
-            selector.register(key.fileobj, key.events, key.data)
+            with suppress(ValueError):  # An interrupted `connect` closes its socket without unregistering it.
+                selector.register(key.fileobj, key.events, key.data)
         self._selector = selector
         self._loop._selector = selector  # type: ignore[attr-defined]  # asyncio has no public API for this
         previous.close()

@@ -458,6 +458,54 @@ def test_signal_that_interrupts_the_loops_greenlet_reaches_the_application(run, 
     assert "1" == run(program, first="from gevent import monkey; monkey.patch_all()")
 
 
+@pytest.mark.parametrize("call", ["interrupted()", "await_another_task()"])
+def test_signal_during_another_greenlets_call_does_not_interrupt_the_cleanup(run, call):
+    program = f"""
+        import concurrent.futures, gevent
+        from raftreg.client.loop_thread import shared_loop_thread
+        async def interrupted():
+            with socket.socket() as connecting:  # It is closed while the selector still has it.
+                asyncio.get_running_loop().add_writer(connecting.fileno(), print)
+                signal.raise_signal(signal.SIGTERM)
+        async def await_another_task():
+            await asyncio.create_task(interrupted())
+        def work():
+            try:
+                shared_loop_thread().run({call})
+            except concurrent.futures.CancelledError:
+                return "cancelled"
+        signal.alarm(30)
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+        worker = gevent.spawn(work)
+        try:
+            time.sleep(5)
+        except SystemExit:
+            print(worker.get())
+    """
+    assert "cancelled" == run(program, first="from gevent import monkey; monkey.patch_all()")
+
+
+@pytest.mark.parametrize("error", ["KeyboardInterrupt", "Shutdown"])
+def test_signal_inside_gevents_selector_leaves_the_client_usable(run, error):
+    program = f"""
+        class Shutdown(Exception):
+            pass
+        def interrupt(frame, event, function):
+            # The selector has removed a watcher from one of its tables, and has not yet added it to the other.
+            if event == "c_return" and frame.f_code.co_name == "select" and function.__name__ == "append":
+                raise {error}
+        signal.alarm(30)
+        registry = Client()
+        registry.kv.put(KEY, "1")
+        try:
+            sys.setprofile(interrupt)
+            registry.kv.get(KEY)
+        except {error}:
+            print(registry.kv.get(KEY).text)
+    """
+    assert "1" == run(program, first="from gevent import monkey; monkey.patch_all()")
+
+
 @pytest.mark.parametrize("call", ["lose_tracer()", "shared_loop_thread().call_soon(lose_tracer)"])
 def test_client_works_after_greenlet_has_removed_its_tracer(run, call):
     """greenlet removes a tracer that raises, as any Python function does if Ctrl-C interrupts it."""
