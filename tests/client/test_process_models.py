@@ -324,6 +324,29 @@ def test_child_that_outlives_a_server_does_not_block_its_next_start(run):
     assert "started twice" == run(program)
 
 
+def test_second_exit_hook_does_not_cancel_the_watchdog_before_the_worker_has_left(run):
+    """uWSGI's gevent loop can call the exit hook again while the first call is waiting."""
+    program = """
+        import atexit, gevent
+        from raftreg.client.plugins import wsgi
+        from raftreg.client.shutdown import stopping
+        class Watchdog:
+            def __init__(self, *arguments):
+                pass
+            def cancel(self):
+                print("too early" if stopping._registrations else "cancelled")
+        signal.alarm(30)
+        os.environ["RUN_MAIN"] = "true"
+        wsgi.Watchdog = Watchdog
+        hooks = []
+        atexit.register = hooks.append
+        with socket.create_server(("127.0.0.1", 0)) as server:
+            wsgi.registered(None, "two-exits", port=server.getsockname()[1])
+            gevent.joinall([gevent.spawn(hook) for hook in 2 * hooks])
+    """
+    assert "cancelled" == run(program, first="from gevent import monkey; monkey.patch_all()")
+
+
 def test_sigterm_deregisters_a_synchronous_program(run, node):
     program = """
         server = socket.create_server(("127.0.0.1", 0))

@@ -112,4 +112,6 @@ class _Registration:
 
     def _stop(self) -> None:
         if os.getpid() == self._pid:  # forked children inherit the exit hooks
-            self._cleanup.close()
+            # uWSGI's gevent loop can call this again while the first call waits. With a shared stack, the second
+            # call would cancel the watchdog before the worker knows whether it is needed.
+            self._cleanup.pop_all().close()
