@@ -7,6 +7,7 @@ running, and the child starts a new loop. Under gevent it is a greenlet, which n
 import asyncio
 import atexit
 import importlib
+import logging
 import os
 import selectors
 import sys
@@ -27,6 +28,8 @@ from raftreg.client.threads import (
     block_sigterm,
     is_patched_by_gevent,
 )
+
+log = logging.getLogger("raftreg.client")
 
 T = TypeVar("T")
 
@@ -113,6 +116,11 @@ class LoopThread:
         """Run the loop in a new thread."""
         _subscribe_to_gevent()
         self.is_greenlet = is_patched_by_gevent("threading")
+        if self.is_greenlet and uwsgi_hooks.blocks_greenlets():
+            log.warning(
+                "gevent has patched threads, but uWSGI runs no greenlets in an idle worker. The client then sends no "
+                "heartbeats and misses changes. Set uWSGI's option `gevent`, or remove `monkey.patch_all()`."
+            )
         self._hidden_loop = HiddenLoop(self._loop)
         self._thread = threading.Thread(target=self._run_loop, name="raftreg client", daemon=True)
         self._thread.start()

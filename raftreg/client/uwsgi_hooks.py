@@ -32,6 +32,11 @@ def patches_with_gevent() -> bool:
     return is_active() and "gevent-monkey-patch" in sys.modules["uwsgi"].opt
 
 
+def blocks_greenlets() -> bool:
+    """Return whether this process waits for requests outside gevent, so that no greenlet runs while it is idle."""
+    return is_worker() and not any(option in sys.modules["uwsgi"].opt for option in ("gevent", "loop"))
+
+
 def is_stopping() -> bool:
     """In an exit hook, tell a shutdown from a reload or a recycled worker.
 

@@ -156,6 +156,12 @@ class WatchSupervisor:
                 await run()
             except Exception as error:
                 await self._report_and_pause(state, error)
+            except (KeyboardInterrupt, SystemExit) as error:
+                if not is_on_shared_loop():
+                    raise
+                # Under gevent, a signal handler can raise here. The application may catch the exception and go on.
+                asyncio.get_running_loop().call_soon(_raise, error)
+                await self.pause()
             else:
                 self._forget(state)
                 return
@@ -176,6 +182,10 @@ class WatchSupervisor:
             self._inherited_tasks.append(task)
         elif not task.get_loop().is_closed():
             task.get_loop().call_soon_threadsafe(task.cancel)
+
+
+def _raise(error: BaseException) -> None:
+    raise error
 
 
 class Wakeup:

@@ -245,3 +245,17 @@ def test_celery_prefork_worker_follows_a_setting_and_takes_a_lock(node, registry
         assert "2" == registry.kv.get("celery-saw").text
         worker.terminate()
         assert 0 == worker.wait(60)
+
+
+@needs_uwsgi
+@pytest.mark.parametrize(("option", "warns"), [("", True), ("--gevent 10", False)])
+def test_client_warns_if_uwsgi_does_not_run_its_greenlet(option, warns, node, registry, tmp_path, capfd):
+    port = free_port()
+    service = f"greenlets-{port}"
+    application = "from gevent import monkey; monkey.patch_all(); from subprocess_shop import application"
+    (tmp_path / "patching_shop.py").write_text(application)
+    command = UWSGI.replace("-p2", f"-p1 {option}").replace("django_shop", "patching_shop").format(port=port)
+    registry.kv.put(f"{service}/limit", "1")
+    with running(command, tmp_path, node, SERVICE=service, PORT=str(port)):
+        eventually(lambda: describe(port))
+    assert warns == ("Set uWSGI's option `gevent`" in capfd.readouterr().err)

@@ -697,3 +697,24 @@ def test_an_identity_says_so_if_gevent_patches_after_the_import(run, use):
             print(error)
     """
     assert "Call `monkey.patch_all()` first" in run(program)
+
+
+def test_a_watch_survives_ctrl_c_inside_its_task_under_gevent(run):
+    program = """
+        def interrupt_once(*arguments):
+            del state.confirm
+            raise KeyboardInterrupt
+
+        registry = Client()
+        settings = registry.config(PREFIX, Pool)
+        (state,) = registry._client._requests.watches._states
+        state.confirm = interrupt_once
+        try:
+            registry.kv.put(KEY, "1")
+            time.sleep(60)
+        except KeyboardInterrupt:
+            registry.kv.put(KEY, "2")
+        wait_for(lambda: settings.value.size == 2)
+        print(registry.health().ok)
+    """
+    assert "True" == run(program, first="from gevent import monkey; monkey.patch_all()")
