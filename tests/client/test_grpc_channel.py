@@ -1,7 +1,7 @@
 """A gRPC channel does not start a call on an instance that it cannot connect to."""
 
 import socket
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 
 import grpc
 import pytest
@@ -10,7 +10,7 @@ from raftreg.client import AsyncClient, plugins
 
 
 @asynccontextmanager
-async def greeter(name):
+async def greeter(name, port=0):
     """Yield the port of a server that responds with its name."""
 
     async def greet(request, context):
@@ -19,7 +19,7 @@ async def greeter(name):
     server = grpc.aio.server()
     methods = {"Greet": grpc.unary_unary_rpc_method_handler(greet)}
     server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("shop.Greeter", methods)])
-    port = server.add_insecure_port("127.0.0.1:0")
+    port = server.add_insecure_port(f"127.0.0.1:{port}")
     await server.start()
     try:
         yield port
@@ -57,3 +57,40 @@ async def test_a_call_waits_for_the_connection_to_the_chosen_instance(node):
         node.register("two-greeters", second_port)
         greet = channel.unary_unary("/shop.Greeter/Greet")
         assert {b"a", b"b"} == {await greet(b"", timeout=5) for _ in range(2)}
+
+
+async def test_a_call_leaves_a_large_preferred_zone_that_is_unreachable(node):
+    with ExitStack() as stack:
+        for _ in range(12):
+            refusing = stack.enter_context(socket.socket())
+            refusing.bind(("127.0.0.1", 0))
+            node.register("zoned-greeter", refusing.getsockname()[1], Meta={"zone": "a"})
+        async with (
+            greeter(b"remote") as port,
+            AsyncClient(node.address) as registry,
+            plugins.grpc.channel("zoned-greeter", prefer={"zone": "a"}, registry=registry) as channel,
+        ):
+            node.register("zoned-greeter", port)
+            assert b"remote" == await channel.unary_unary("/shop.Greeter/Greet")(b"", timeout=5)
+
+
+async def test_the_only_instance_is_called_as_soon_as_it_is_healthy_again(node):
+    service = "restarted-greeter"
+    async with (
+        AsyncClient(node.address) as registry,
+        plugins.grpc.channel(service, registry=registry) as channel,
+    ):
+        greet = channel.unary_unary("/shop.Greeter/Greet")
+        with socket.socket() as refusing:
+            refusing.bind(("127.0.0.1", 0))
+            port = refusing.getsockname()[1]
+            node.register(service, port)
+            for status in ("pass", "fail"):
+                node.put(f"/v1/agent/check/{status}/service:{service}-{port}")
+                await registry.lookup(service, max_age=0)
+                with pytest.raises(grpc.aio.AioRpcError):
+                    await greet(b"", timeout=5)
+        async with greeter(b"back", port):
+            node.put(f"/v1/agent/check/pass/service:{service}-{port}")
+            await registry.lookup(service, max_age=0)
+            assert b"back" == await greet(b"", timeout=5)

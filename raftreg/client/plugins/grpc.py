@@ -5,8 +5,10 @@ instance's channel.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
 import grpc.aio
@@ -14,17 +16,20 @@ import grpc.aio
 from raftreg.client.calls import Balancer
 from raftreg.client.client import AsyncClient
 from raftreg.client.errors import NoInstance, Unavailable
-from raftreg.client.load_balancing import Picker, round_robin
-from raftreg.client.records import ServiceInstance
+from raftreg.client.load_balancing import Picker, healthy_with_tag, round_robin
+from raftreg.client.records import Instances, ServiceInstance
 from raftreg.errors import RaftregError
 
 __all__ = ["channel"]
 
 _PLACEHOLDER_TARGET: Final = "127.0.0.1:9"  # never dialled: the interceptors redirect every call
 _GRACE_S: Final = 3600.0  # for calls in progress on an instance that was removed
-_TRIES: Final = 10  # instances to try while connections fail
+_SEARCH_S: Final = 10.0  # how long a call tries further instances while connections fail
 _CONNECT_S: Final = 1.0  # then another instance is tried; grpcio itself gives up only after 20 s
 _POLL_S: Final = 0.05
+# By default, grpcio waits up to two minutes to reconnect to an address, even in a new channel. Calls to an instance
+# that is healthy again would fail for that long.
+_RECONNECT_OPTIONS: Final = (("grpc.max_reconnect_backoff_ms", 2000), ("grpc.use_local_subchannel_pool", 1))
 _STATE: Final = grpc.ChannelConnectivity
 
 # Selects a channel's method for one type of call, such as `unary_stream`.
@@ -62,6 +67,8 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
             service, choice.get("tag"), choice.get("by", round_robin), choice.get("prefer") or {}
         )
         self._open = open_channel
+        if open_channel is grpc.aio.insecure_channel:
+            self._open = partial(grpc.aio.insecure_channel, options=_RECONNECT_OPTIONS)
         self._registry = registry or AsyncClient()
         self._owns_registry = registry is None
         self._channels: dict[str, Any] = {}  # by host:port
@@ -174,16 +181,29 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
 
     async def _choose(self) -> Any:
         """Return the channel of an instance, preferring one that is connected, and then one that still may."""
-        failed: list[ServiceInstance] = []
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + _SEARCH_S
+        failed: set[str] = set()
         while True:
-            choice = await self._registry._choose(self._balancer, failed)
-            place = str(choice.instance)
-            self._keep_only({str(one) for one in await self._registry.lookup(self._service)})
-            if len(failed) >= min(len(choice.eligible), _TRIES):
-                return self._last_resort(failed) or self._channel(place)
+            found = await self._registry.lookup(self._service)
+            # This comes before NoInstance is raised, so that a restarted instance gets a new channel.
+            self._keep_only({str(one) for one in found})
+            eligible = healthy_with_tag(found, self._balancer.tag)
+            untried = [one for one in eligible if str(one) not in failed]
+            if not untried or loop.time() > deadline:
+                slow = [one for one in eligible if not self._has_failed(str(one))]
+                return self._channel(self._pick(found, untried or slow or eligible))
+            place = self._pick(found, untried)
             if await self._connect(place):
                 return self._channels[place]
-            failed.append(choice.instance)
+            failed.add(place)
+            # Skip all known failures at once, so that each call does not go through a large zone that is down.
+            failed.update(filter(self._has_failed, self._channels))
+
+    def _pick(self, found: Instances, candidates: Sequence[ServiceInstance]) -> str:
+        """Return the host and port of a candidate. Raises NoInstance if there is none."""
+        calls = self._registry._lookups.calls(self._service)
+        return str(self._balancer.choose(replace(found, healthy=tuple(candidates)), calls, ()).instance)
 
     def _channel(self, place: str) -> Any:
         if place not in self._channels:
@@ -208,10 +228,8 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
                         state = chosen.get_state()
         return state is _STATE.READY
 
-    def _last_resort(self, instances: list[ServiceInstance]) -> Any:
-        """Return the first of their channels that was only slow to connect, or None."""
-        channels = [self._channels[str(one)] for one in instances if str(one) in self._channels]
-        return next((one for one in channels if one.get_state() is not _STATE.TRANSIENT_FAILURE), None)
+    def _has_failed(self, place: str) -> bool:
+        return place in self._channels and self._channels[place].get_state() is _STATE.TRANSIENT_FAILURE
 
     def _keep_only(self, places: set[str]) -> None:
         """Close the channels to other instances, once their calls have ended."""
