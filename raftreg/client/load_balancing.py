@@ -61,7 +61,7 @@ class _CallStats:
             self.failures = 0
             self.ejection_s = 0.0
 
-    def record_failure(self, began: float, now: float) -> None:
+    def record_failure(self, began: float, now: float, service_succeeded_at: float) -> None:
         # Without a penalty, an instance that fails quickly would attract calls.
         penalty_s = min(2 * self.latency_s, _FAILURE_PENALTY_MAX_S)
         self.record_latency(max(now - began, penalty_s), now)
@@ -74,7 +74,8 @@ class _CallStats:
         self.failures += 1
         if self.failures >= _FAILURES_MAX:
             # Doubling during an outage of the whole service would leave half of it unused long after its recovery.
-            previous_s = 0.0 if self.is_needed else self.ejection_s
+            is_outlier = service_succeeded_at > self.ejected_at and not self.is_needed
+            previous_s = self.ejection_s if is_outlier else 0.0
             self.ejected_at = now
             self.ejection_s = min(max(2 * previous_s, _EJECTION_S), _EJECTION_MAX_S)
             self.is_needed = False
@@ -121,6 +122,7 @@ class Calls:
         self._rotations: dict[int, Iterator[int]] = {}
         self._usual_latency_s: float | None = None
         self._ejections_end_at = -math.inf
+        self._succeeded_at = -math.inf
 
     def next_turn(self, instances: Sequence[ServiceInstance] = ()) -> int:
         """Advance and return the round-robin counter of these candidates.
@@ -171,11 +173,12 @@ class Calls:
         now = self.clock.now()
         if succeeded:
             stats.record_success(began, now)
+            self._succeeded_at = now
             took_s = now - began
             usual_s = took_s if self._usual_latency_s is None else self._usual_latency_s
             self._usual_latency_s = usual_s + (took_s - usual_s) * _USUAL_LATENCY_WEIGHT
         elif succeeded is not None:
-            stats.record_failure(began, now)
+            stats.record_failure(began, now, self._succeeded_at)
             self._ejections_end_at = max(self._ejections_end_at, stats.ejected_at + stats.ejection_s)
 
     def cancel(self, instance: ServiceInstance, began: float) -> None:

@@ -69,6 +69,7 @@ def test_five_consecutive_failures_eject_an_instance(calls):
     assert ONES[1:] == list(calls.usable(ONES))
     calls.clock.time += 31
     assert len(calls.usable(ONES)) == 4
+    calls.end(ONES[1], calls.begin(ONES[1]), succeeded=True)
     fail(calls, ONES[0], 1)
     calls.clock.time += 31
     assert ONES[1:] == list(calls.usable(ONES))
@@ -156,4 +157,13 @@ def test_all_instances_return_soon_after_a_long_outage_of_the_whole_service(call
 
     call_each_second(1200, succeeded=False)
     call_each_second(30, succeeded=True)
+    assert ONES == list(calls.usable(ONES))
+
+
+def test_an_outage_does_not_lengthen_the_ejection_of_a_rarely_called_instance(calls):
+    # The fifth failure ejects each instance, and the sixth does so again.
+    for _ in range(6):
+        for one in ONES:
+            fail(calls, one, 1)
+        calls.clock.time += 31
     assert ONES == list(calls.usable(ONES))
