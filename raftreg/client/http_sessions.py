@@ -82,7 +82,7 @@ class _BalancingMiddleware:
                     raise
             else:
                 cast(_Response, response).finish_after_body(attempts)
-                _keep_redirect_in_service(response, request.url)
+                _keep_redirect_in_service(response, request)
                 return response
 
     def _is_for_service(self, url: URL) -> bool:
@@ -162,13 +162,15 @@ async def _read_ahead(response: ClientResponse) -> None:
         response.content.feed_eof()
 
 
-def _keep_redirect_in_service(response: ClientResponse, instance_url: URL) -> None:
+def _keep_redirect_in_service(response: ClientResponse, request: ClientRequest) -> None:
     """Remove the instance's own address from a redirect. aiohttp would see another origin, and drop credentials."""
     if not 300 <= response.status < 400:
         return
     try:
         target = URL(response.headers.get("Location", ""), encoded=True)
-        if (target.host, target.port) != (instance_url.host, instance_url.port):
+        # Frameworks build a redirect from the Host header, which the caller may have set.
+        own_urls = request.url, URL(f"{request.url.scheme}://{request.headers['Host']}", encoded=True)
+        if (target.host, target.port) not in [(url.host, url.port) for url in own_urls]:
             return
     except ValueError:
         return  # aiohttp reports the invalid location when it follows the redirect.

@@ -42,6 +42,7 @@ class HttpAttempts:
         self.tried: tuple[ServiceInstance, ...] = ()
         self._classify = classify
         self._is_repeatable = is_repeatable
+        self._unsent_attempts = 0
 
     def begin(self, chosen: ChosenInstance) -> ServiceInstance:
         self._calls = chosen.calls
@@ -81,13 +82,15 @@ class HttpAttempts:
         failure = self.fail(error)
         if failure is None:
             return False
-        if failure is AttemptFailure.SLOW_TO_CONNECT and len(self.tried) < _ATTEMPTS_MAX:
-            return True
-        if (
-            failure in (AttemptFailure.NOT_SENT, AttemptFailure.SLOW_TO_CONNECT)
-            and self._may_connect_elsewhere()
-        ):
-            return True
+        if failure in (AttemptFailure.NOT_SENT, AttemptFailure.SLOW_TO_CONNECT):
+            self._unsent_attempts += 1
+            if failure is AttemptFailure.SLOW_TO_CONNECT and len(self.tried) < _ATTEMPTS_MAX:
+                return True
+            if self._may_connect_elsewhere():
+                return True
+            # An instance that an earlier attempt has reached may succeed now.
+            if self._unsent_attempts < len(self.tried) and self._may_send_again():
+                return True
         if failure is AttemptFailure.SENT and self._may_send_again():
             return True
         service = self.tried[-1].name

@@ -594,3 +594,26 @@ async def test_a_hanging_instance_cannot_take_all_connections(service, node):
             assert 200 == response.status
         for response in stuck:
             response.close()
+
+
+def test_a_redirect_to_the_callers_host_header_stays_in_the_service(service, node):
+    async def adds_slash(request):
+        if request.path == "/orders":
+            raise web.HTTPTemporaryRedirect(f"http://{request.host}/orders/")
+        return web.Response(text=f"{request.host} {request.headers['Authorization']}")
+
+    service.add(adds_slash)
+    host = f"127.0.0.1:{service.serve(unavailable)}"
+    with Client(node.address) as registry:
+        response = registry.http(service.name).get("/orders", headers={"Host": host, "Authorization": "x"})
+    assert f"{host} x" == response.text
+
+
+@each_library
+def test_a_retry_returns_to_the_only_reachable_instance(service, library):
+    async def is_busy_once(request):
+        return await (unavailable if service.requests[is_busy_once] == 1 else echoes)(request)
+
+    service.add(is_busy_once)
+    service.add_refusing()
+    assert (200, "GET /") == service.caller(library, by=first).send("GET", "/")
