@@ -129,10 +129,10 @@ class SettingsModel(Generic[T]):
         Fields without a value take theirs from `base`, an instance of the model or a dictionary.
         `supplied` is what the sources of an outer pydantic-settings model, such as the environment, have for this one.
         """
-        if not isinstance(supplied, dict):
-            supplied = self._read_sources() if any(path[1:] for path in values) else {}
         arguments = self._arguments_of(base)
         arguments |= {path[0]: value for path, value in values.items() if len(path) == 1}
+        if not isinstance(supplied, dict):
+            supplied = self._read_sources(arguments) if any(path[1:] for path in values) else {}
         for field in self._fields:
             if field.argument not in self._folders:
                 continue
@@ -150,17 +150,19 @@ class SettingsModel(Generic[T]):
                 arguments[field.argument] = folder._arguments(inner, inner_base, inner_supplied)
         return arguments
 
-    def _read_sources(self) -> dict[str, Any]:
+    def _read_sources(self, arguments: dict[str, Any]) -> dict[str, Any]:
         """Return the values in the sources of a pydantic-settings model. Without the keys, they may not be valid."""
         if hasattr(self._model, "settings_customise_sources"):
+            # The model's own constructor may need its arguments. A folder among them would pass for a source's.
+            plain = {name: value for name, value in arguments.items() if name not in self._folders}
             try:
-                self._source_reader()
+                self._source_reader(**copy.deepcopy(plain))
             except _SourceValues as found:
                 return found.values
         return {}
 
     @cached_property
-    def _source_reader(self) -> Callable[[], object]:
+    def _source_reader(self) -> Callable[..., object]:
         """A subclass that raises its input unvalidated, which pydantic-settings has no public way to return."""
         import pydantic
 

@@ -22,6 +22,7 @@ Converter = Callable[[bytes], Any]  # raises ValueError for an invalid value
 _BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
 _NONE: Final = ("", "null")
 _CONTAINERS: Final = (list, tuple, set, frozenset, dict)
+_CONSTRAINTS: Final = ("gt", "ge", "lt", "le", "multiple_of", "pattern", "min_length", "max_length", "tz")
 # Types that msgspec does not know, and whose constructors parse a string.
 _BUILT_FROM_TEXT: Final = (
     PurePath,
@@ -119,7 +120,9 @@ def without_metadata(hint: Any) -> Any:
 
 
 def without_alias(hint: Any) -> Any:
-    """Return `int` for `Port` after `type Port = int`."""
+    """Return `int` for `Port` after `type Port = int` or `Port = NewType("Port", int)`."""
+    if isinstance(hint, NewType):
+        return without_alias(hint.__supertype__)
     # Python 3.11 lacks this class, and typing_extensions has its own.
     if type(hint).__name__ == "TypeAliasType":
         with contextlib.suppress(NameError):  # The type may be imported only for type checkers.
@@ -175,8 +178,8 @@ def _convert_reading(value: Any, hint: Any) -> Any:
     container = get_origin(hint)
     if hint in (bytes, bytearray) and isinstance(value, str):
         return hint(value, "utf-8")  # msgspec would expect Base64.
-    if hint in (time, datetime) and isinstance(value, str) and ":" in value:
-        return hint.fromisoformat(value)  # msgspec would require the seconds.
+    if hint in (time, datetime) and isinstance(value, str) and re.search(r":|^\d{4}-\d\d-", value):
+        return hint.fromisoformat(value)  # msgspec would require a time with seconds.
     if _is_enum_of_floats(hint):
         return hint(msgspec.convert(value, float, strict=False))
     if container not in _CONTAINERS or not get_args(hint):
@@ -216,12 +219,10 @@ def _readings(text: str) -> Iterator[Any]:
 def _supported_members(hint: Any) -> list[Any]:
     """Return the alternatives of a type that a value can be converted to, in the order in which to try them."""
     # Keep `Annotated` only if it has constraints for msgspec to check.
-    if not any(isinstance(one, msgspec.Meta) for one in get_args(hint)):
+    if not any(_is_constraint(one) for one in get_args(hint)):
         hint = without_metadata(hint)
     if without_alias(hint) is not hint:
         return _supported_members(without_alias(hint))
-    if isinstance(hint, NewType):
-        return _supported_members(hint.__supertype__)
     if hint is object:
         return [Any]
     members = union_members(hint)
@@ -231,6 +232,13 @@ def _supported_members(hint: Any) -> list[Any]:
     supported = [one for member in members for one in _supported_members(member)]
     # The order is None, all other types as declared, str, bytes.
     return sorted(supported, key=lambda one: (one is not types.NoneType, one is bytes, one is str))
+
+
+def _is_constraint(metadata: object) -> bool:
+    """Return whether msgspec checks this metadata, which may also be only a description."""
+    if not isinstance(metadata, msgspec.Meta):
+        return False
+    return any(getattr(metadata, name) is not None for name in _CONSTRAINTS)
 
 
 def _is_supported(hint: Any) -> bool:

@@ -422,3 +422,41 @@ def test_a_key_keeps_the_extra_fields_of_a_default():
         db: Options = Options(sslmode="require")
 
     assert Options(port=2, sslmode="require") == load(Settings, {"db/port": "2"}).value.db
+
+
+def test_a_new_type_of_bytes_keeps_its_final_line_break(define):
+    model = define(("key", NewType("SigningKey", bytes)))
+    assert b"abc\n" == load(model, {"key": "abc\n"}).value.key
+
+
+def test_a_date_is_valid_for_a_datetime(define):
+    settings = load(define(("launch", datetime)), {"launch": "2030-01-02"})
+    assert "2030-01-02T00:00:00" == settings.value.launch.isoformat()
+
+
+@pytest.mark.parametrize(
+    ("hint", "stored", "expected"),
+    [
+        (str | None, "null", None),
+        (int | None, "", None),
+        (bytes | None, "abcd", b"abcd"),
+        (time, "03:00", time(3)),
+    ],
+)
+def test_a_description_does_not_change_how_a_field_is_read(hint, stored, expected):
+    model = msgspec.defstruct("Model", [("setting", Annotated[hint, msgspec.Meta(description="A setting")])])
+    assert expected == load(model, {"setting": stored}).value.setting
+
+
+def test_a_folder_works_with_a_constructor_that_needs_a_key():
+    class Database(pydantic.BaseModel):
+        port: int = 1
+
+    class Settings(BaseSettings, env_prefix="SHOP_"):
+        region: str
+        db: Database = Database()
+
+        def __init__(self, region, **values):
+            super().__init__(region=region.lower(), **values)
+
+    assert 2 == load(Settings, {"region": "EU", "db/port": "2"}).value.db.port
