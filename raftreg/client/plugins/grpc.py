@@ -8,7 +8,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from typing import Any, Final
 
 import grpc.aio
@@ -68,7 +67,7 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         )
         self._open = open_channel
         if open_channel is grpc.aio.insecure_channel:
-            self._open = partial(grpc.aio.insecure_channel, options=_RECONNECT_OPTIONS)
+            self._open = _open_insecure_channel
         self._registry = registry or AsyncClient()
         self._owns_registry = registry is None
         self._channels: dict[str, Any] = {}  # by host:port
@@ -265,6 +264,10 @@ class _StreamUnary(_Interceptor, grpc.aio.StreamUnaryClientInterceptor):  # type
 class _StreamStream(_Interceptor, grpc.aio.StreamStreamClientInterceptor):  # type: ignore[misc]
     async def intercept_stream_stream(self, proceed: Any, details: Any, requests: Any) -> Any:
         return await self._redirect(lambda chosen: chosen.stream_stream, details, requests)
+
+
+def _open_insecure_channel(place: str) -> Any:
+    return grpc.aio.insecure_channel(place, options=_RECONNECT_OPTIONS)
 
 
 def _rpc_error(code: Any, details: str) -> Any:
