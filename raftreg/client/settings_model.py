@@ -129,7 +129,7 @@ class SettingsModel(Generic[T]):
         Fields without a value take theirs from `base`, an instance of the model or a dictionary.
         `supplied` is what the sources of an outer pydantic-settings model, such as the environment, have for this one.
         """
-        arguments = self._arguments_of(base)
+        arguments = self._without_derived(self._arguments_of(base), base)
         arguments |= {path[0]: value for path, value in values.items() if len(path) == 1}
         if not isinstance(supplied, dict):
             supplied = self._read_sources(arguments) if any(path[1:] for path in values) else {}
@@ -217,6 +217,28 @@ class SettingsModel(Generic[T]):
         fields = [field for field in self._fields if given is None or field.name in given]
         extra: dict[str, Any] = getattr(base, "model_extra", None) or {}
         return extra | {field.argument: getattr(base, field.name) for field in fields}
+
+    def _without_derived(self, arguments: dict[str, Any], base: Any) -> dict[str, Any]:
+        """Leave out the arguments that the model does not need in order to arrive at the values of `base`.
+
+        Otherwise a URL that a validator has derived from the default host would not follow the key of the host.
+        """
+        if base is None or isinstance(base, dict):
+            return arguments
+        for field in self._fields:
+            if field.is_required or field.argument not in arguments:
+                continue
+            others = {name: value for name, value in arguments.items() if name != field.argument}
+            if self._reproduces(others, base):
+                arguments = others
+        return arguments
+
+    def _reproduces(self, arguments: dict[str, Any], base: Any) -> bool:
+        try:
+            rebuilt = self._model(**copy.deepcopy(arguments))
+            return all(getattr(rebuilt, field.name) == getattr(base, field.name) for field in self._fields)
+        except (Exception, SystemExit):  # A validator needs the argument that was left out.
+            return False
 
     def _default(self, field: SettingsField) -> Any:
         """Return the default of a field that is a nested model, or None."""

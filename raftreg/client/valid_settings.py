@@ -130,6 +130,11 @@ class ValidSettings(Generic[T]):
             if self._try(required) is not None:
                 self._why_no_value = error
                 return
+        # The required fields of an optional folder are valid only together.
+        for folder in dict.fromkeys(path[0] for path in changed if len(path) > 1):
+            outside = {path: setting for path, setting in self._in_use.items() if path[0] != folder}
+            inside = {path: setting for path, setting in settings.items() if path[0] == folder}
+            self._try(outside | inside)
         # Apply one change after another, until none of the remaining ones is valid.
         while True:
             outcomes = {path: self._try(_with_setting(self._in_use, settings, path)) for path in changed}

@@ -460,3 +460,39 @@ def test_a_folder_works_with_a_constructor_that_needs_a_key():
             super().__init__(region=region.lower(), **values)
 
     assert 2 == load(Settings, {"region": "EU", "db/port": "2"}).value.db.port
+
+
+@dataclass(frozen=True)
+class DataclassServer:
+    host: str = "localhost"
+    port: int = 1
+    url: str = ""
+
+    def __post_init__(self):
+        object.__setattr__(self, "url", self.url or f"{self.host}:{self.port}")
+
+
+class PydanticServer(pydantic.BaseModel):
+    host: str = "localhost"
+    port: int = 1
+    url: str = ""
+
+    @pydantic.model_validator(mode="after")
+    def derive_url(self):
+        self.url = self.url or f"{self.host}:{self.port}"
+        return self
+
+
+@pytest.mark.parametrize("server", [DataclassServer, PydanticServer])
+@pytest.mark.parametrize(("given", "url"), [({}, "db1:1"), ({"port": 2}, "db1:2"), ({"url": "own"}, "own")])
+def test_a_value_that_a_default_has_derived_follows_the_keys(server, given, url):
+    model = pydantic.create_model("Model", db=(server, server(**given)))
+    assert url == load(model, {"db/host": "db1"}).value.db.url
+
+
+def test_invalid_keys_do_not_discard_a_valid_folder(define):
+    database = define(("host", str), ("user", str))
+    model = define(("db", database | None, None), ("limit", int, 1), ("burst", int, 1))
+    settings = load(model, {"db/host": "db1", "db/user": "shop", "limit": "x", "burst": "x"})
+    assert database(host="db1", user="shop") == settings.value.db
+    assert {"app/limit", "app/burst"} == set(settings.rejected)
