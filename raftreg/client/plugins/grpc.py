@@ -23,7 +23,6 @@ __all__ = ["channel"]
 
 _PLACEHOLDER_TARGET: Final = "127.0.0.1:9"  # never dialled: the interceptors redirect every call
 _GRACE_S: Final = 3600.0  # for calls in progress on an instance that was removed
-_SEARCH_S: Final = 10.0  # how long a call tries further instances while connections fail
 _CONNECT_S: Final = 1.0  # then another instance is tried; grpcio itself gives up only after 20 s
 _POLL_S: Final = 0.05
 # By default, grpcio waits up to two minutes to reconnect to an address, even in a new channel. Calls to an instance
@@ -180,8 +179,6 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
 
     async def _choose(self) -> Any:
         """Return the channel of an instance, preferring one that is connected, and then one that still may."""
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + _SEARCH_S
         failed: set[str] = set()
         while True:
             found = await self._registry.lookup(self._service)
@@ -189,9 +186,9 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
             self._keep_only({str(one) for one in found})
             eligible = healthy_with_tag(found, self._balancer.tag)
             untried = [one for one in eligible if str(one) not in failed]
-            if not untried or loop.time() > deadline:
+            if not untried:
                 slow = [one for one in eligible if not self._has_failed(str(one))]
-                return self._channel(self._pick(found, untried or slow or eligible))
+                return self._channel(self._pick(found, slow or eligible))
             place = self._pick(found, untried)
             if await self._connect(place):
                 return self._channels[place]
