@@ -200,7 +200,11 @@ class AsyncClient:
         An exception in the body counts as a failure. After five in a row the instance is ejected for 30 s, and for
         longer each time. At most half of the instances are ejected.
         """
-        choose = partial(self._lookups.pick, service, tag, by, prefer or {}, None)
+        balancer = Balancer(service, tag, by, prefer or {})
+
+        async def choose(tried: Sequence[ServiceInstance]) -> ServiceInstance:
+            return (await self._choose(balancer, tried)).instance
+
         return Use(self._lookups, service, choose)
 
     def http(

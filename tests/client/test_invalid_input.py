@@ -166,3 +166,5 @@ async def test_pick_names_an_invalid_option_before_it_sends_a_request(name, valu
         Client("127.0.0.1:1").pick("web", **{name: value})
     with pytest.raises(TypeError, match=f"^{name} must"):
         await AsyncClient("127.0.0.1:1").pick("web", **{name: value})
+    with pytest.raises(TypeError, match=f"^{name} must"):
+        AsyncClient("127.0.0.1:1").using("web", **{name: value})
