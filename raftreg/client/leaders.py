@@ -9,7 +9,6 @@ from contextvars import ContextVar
 from typing import Any, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
 from raftreg.client.errors import LockLost
-from raftreg.client.lock_cancellation import cancellations_behind
 from raftreg.client.locks import Lock
 from raftreg.client.sync_locks import BlockingLock, check_runs_when_called
 
@@ -102,24 +101,38 @@ def async_leader(
         assert task is not None
         earlier_cancellations = task.cancelling()
         while True:
+            is_lost = False
             try:
                 async with lock as term:
-                    with leadership._holding(term):
-                        return await function(*arguments, **named)
+                    try:
+                        with leadership._holding(term):
+                            return await function(*arguments, **named)
+                    finally:
+                        is_lost = not term.held
+            except asyncio.CancelledError:
+                if is_lost:
+                    _warn_of_no_restart(key)
+                raise
             except (LockLost, ExceptionGroup) as error:
                 losses = _losses(error)
-                cancellations = task.cancelling() - earlier_cancellations
-                # A fenced write in a `finally` clause replaces the cancellation that was meant to end this call.
-                is_stopping = cancellations > 0 and all(cancellations_behind(loss) for loss in losses)
-                if is_stopping or not losses:
+                if not losses:
                     raise
-                # Before Python 3.13, a failed TaskGroup may leave the count raised, which breaks later timeouts.
-                for _ in range(cancellations):
-                    task.uncancel()
+                # A fenced write in a `finally` clause replaces the cancellation that was meant to end this call.
+                if task.cancelling() > earlier_cancellations:
+                    _warn_of_no_restart(key)
+                    raise
                 if losses[0].key != key:  # The leader's own lock has logged its loss.
                     log.warning("The leader function of %r starts again, because %s.", key, losses[0])
 
     return _with_lock(lead, leadership)
+
+
+def _warn_of_no_restart(key: str) -> None:
+    log.warning(
+        "The leader function of %r does not start again, because its task is cancelled. Before Python 3.13, a failed "
+        "TaskGroup has that effect too. Run such a group in a task of its own.",
+        key,
+    )
 
 
 def _losses(error: Exception) -> list[LockLost]:

@@ -1,7 +1,10 @@
-"""Cancels the block of a lost lock, and tells that cancellation from one that the application has requested."""
+"""Cancels the block of a lost lock, and tells that cancellation from one that the application has requested.
+
+Like `asyncio.timeout`, it relies only on the task's count of cancellations. Before Python 3.13, a failed TaskGroup
+may leave that count raised. This cannot be told from a shutdown, so the task then ends as cancelled.
+"""
 
 import asyncio
-import sys
 from typing import Final
 
 from raftreg.client.errors import LockLost
@@ -16,14 +19,11 @@ class LossCancellation:
         self.is_requested = False
         self._task = task
         self._message = str(LockLost(key))
-        # These are the task's counts of requested cancellations.
         self._count_at_entry = task.cancelling()
-        self._count_at_loss = self._count_at_entry
         self._timer: asyncio.TimerHandle | None = None
 
     def request(self) -> None:
         self.is_requested = True
-        self._count_at_loss = self._task.cancelling()
         if self._task.cancel(self._message):
             self._timer = self._task.get_loop().call_later(_CANCEL_AGAIN_S, self._repeat)
 
@@ -31,11 +31,6 @@ class LossCancellation:
         """End the cancellation, and return whether it alone has caused the block's error."""
         if self._timer is not None:
             self._timer.cancel()
-        messages = {str(cancellation) for cancellation in cancellations_behind(error)}
-        if sys.version_info < (3, 13) and messages == {self._message}:
-            # In these versions, a TaskGroup whose task fails may cancel its parent and never call `uncancel`.
-            for _ in range(self._count_at_loss - self._count_at_entry):
-                self._task.uncancel()
         # As in asyncio.timeout: an outside cancellation must still propagate.
         has_no_other = self._task.uncancel() <= self._count_at_entry
         return has_no_other and isinstance(error, asyncio.CancelledError)
@@ -49,18 +44,3 @@ class LossCancellation:
         if self._task.cancelling() > self._count_at_entry:
             self._task.uncancel()  # so that the loss counts only once
             self.request()
-
-
-def cancellations_behind(error: BaseException | None) -> list[asyncio.CancelledError]:
-    """Return the cancellations among an error and those that were being handled when it was raised.
-
-    One that a timeout or a task group has turned into an error of its own is over, and does not count.
-    """
-    cancellations = []
-    is_converted = False
-    while error is not None:
-        if isinstance(error, asyncio.CancelledError) and not is_converted:
-            cancellations.append(error)
-        is_converted = isinstance(error, TimeoutError) or error.__suppress_context__
-        error = error.__context__
-    return cancellations

@@ -115,20 +115,25 @@ async def _fail_a_task_group():
             jobs.create_task(fail())
 
 
-async def test_a_loss_raises_lock_lost_after_a_task_group_has_failed(node):
-    """Otherwise a leader function ends as cancelled, and its program is no longer a candidate."""
+@pytest.mark.parametrize("in_own_task", [False, True])
+async def test_a_leader_whose_task_group_has_failed_runs_again_or_says_why_not(node, caplog, in_own_task):
+    registry = AsyncClient(node.address)
+    terms = []
 
-    async def work(registry):
-        async with registry.lock("lock/group") as lock:
-            await _fail_a_task_group()
-            await registry.kv.delete(lock.key)
+    @registry.leader("lock/group")
+    async def work():
+        terms.append(work.lock.token)
+        if len(terms) == 1:
+            await (asyncio.create_task(_fail_a_task_group()) if in_own_task else _fail_a_task_group())
+            await registry.kv.delete("lock/group")
             await asyncio.sleep(60)
 
-    async with AsyncClient(node.address) as registry:
-        task = asyncio.create_task(work(registry))
-        (error,) = await asyncio.gather(task, return_exceptions=True)
-    assert isinstance(error, LockLost)
-    assert 0 == task.cancelling(), "in Python 3.11.2, the next timeout would end the task"
+    async with registry:
+        await asyncio.gather(work(), return_exceptions=True)
+    if in_own_task or sys.version_info >= (3, 13):
+        assert 2 == len(terms)
+    else:
+        assert "Run such a group in a task of its own" in caplog.text
 
 
 async def test_a_loss_does_not_hide_the_cancellation_of_a_block_that_cleans_up(node):
@@ -158,39 +163,27 @@ async def test_the_loss_of_an_inner_lock_does_not_hide_that_of_the_outer_lock(no
             await work(registry)
 
 
-async def test_a_loss_raises_lock_lost_while_the_block_backs_off_after_a_timeout(node):
-    async def work(registry):
-        async with registry.lock("lock/backoff") as lock:
-            await _fail_a_task_group()
-            try:
-                await asyncio.wait_for(asyncio.sleep(60), 0.001)
-            except TimeoutError:
-                await registry.kv.delete(lock.key)
-                await asyncio.sleep(60)
-
-    async with AsyncClient(node.address) as registry:
-        (error,) = await asyncio.gather(work(registry), return_exceptions=True)
-    assert isinstance(error, LockLost)
-
-
 async def test_a_leader_runs_again_if_a_task_of_its_group_notices_the_loss_first(node):
     registry = AsyncClient(node.address)
-    cancellations = []
+    terms = []
 
     async def write():
         work.lock._lock()._session.stop()  # as after a pause, before the session's timer has run
         await registry.kv.txn([Put("lock/group-result", "1")], lock=work.lock)
 
+    async def run_jobs():
+        async with asyncio.TaskGroup() as jobs:
+            jobs.create_task(write())
+
     @registry.leader("lock/group-leader")
     async def work():
-        cancellations.append(asyncio.current_task().cancelling())
-        if len(cancellations) == 1:
-            async with asyncio.TaskGroup() as jobs:
-                jobs.create_task(write())
+        terms.append(work.lock.token)
+        if len(terms) == 1:
+            await asyncio.create_task(run_jobs())
 
     async with registry:
-        await asyncio.create_task(work())
-    assert [0, 0] == cancellations, "in Python 3.11.2, the next timeout would end the task"
+        await work()
+    assert 2 == len(terms)
 
 
 async def test_a_loss_does_not_hide_the_other_errors_of_a_leaders_group(node):
@@ -266,3 +259,89 @@ async def test_a_block_that_withdraws_the_cancellation_may_finish(node, monkeypa
         with pytest.raises(LockLost):
             await work(registry)
     assert finished.is_set()
+
+
+@pytest.mark.parametrize("is_swallowed", [False, True])
+async def test_a_block_that_handles_the_loss_of_an_inner_lock_is_still_stopped(node, is_swallowed):
+    """After a pause, both locks expire at once. A task that is ready to run sees only the last cancellation."""
+
+    async def work(registry):
+        async with registry.lock("lock/scheduler") as outer:
+            with suppress(LockLost):
+                async with registry.lock("lock/job") as inner:
+                    outer._session._lose("A pause.")
+                    if is_swallowed:
+                        with suppress(asyncio.CancelledError):
+                            await asyncio.sleep(60)
+                    inner._session._lose("The same pause.")
+                    await asyncio.sleep(60)
+            raise AssertionError("the block runs beside the next holder")
+
+    async with AsyncClient(node.address) as registry:
+        with pytest.raises(LockLost, match="scheduler"):
+            await work(registry)
+    assert 0 == asyncio.current_task().cancelling()
+
+
+async def test_a_shutdown_during_a_long_cleanup_after_a_loss_is_not_forgotten(node, monkeypatch):
+    """A TaskGroup raises only the first cancellation that it gets. LockLost would restart a leader function."""
+
+    async def job(lock):
+        try:
+            lock._session._lose("An outage.")
+            await asyncio.sleep(60)
+        finally:
+            task.cancel()
+            await asyncio.sleep(0.1)
+
+    async def work(registry):
+        async with registry.lock("lock/long-cleanup") as lock, asyncio.TaskGroup() as jobs:
+            jobs.create_task(job(lock))
+
+    monkeypatch.setattr("raftreg.client.lock_cancellation._CANCEL_AGAIN_S", 0.02)
+    async with AsyncClient(node.address) as registry:
+        task = asyncio.create_task(work(registry))
+        (error,) = await asyncio.gather(task, return_exceptions=True)
+    assert isinstance(error, asyncio.CancelledError)
+
+
+async def test_a_loss_does_not_hide_a_shutdown_whose_cleanup_awaits_again(node):
+    """Python does not chain the two cancellations then. The same applies to `wait_for` and most `async with`."""
+
+    async def save(lock):
+        try:
+            asyncio.get_running_loop().call_soon(lock._session._lose, "An outage.")
+            await asyncio.sleep(60)
+        finally:
+            await asyncio.sleep(0)
+
+    async def work(registry):
+        async with registry.lock("lock/nested-cleanup") as lock:
+            try:
+                asyncio.current_task().cancel()
+                await asyncio.sleep(60)
+            finally:
+                await save(lock)
+
+    async with AsyncClient(node.address) as registry:
+        (error,) = await asyncio.gather(work(registry), return_exceptions=True)
+    assert isinstance(error, asyncio.CancelledError)
+
+
+async def test_a_cancelled_leader_ends_even_if_its_error_does_not_show_the_cancellation(node):
+    registry = AsyncClient(node.address)
+    terms = []
+
+    @registry.leader("lock/caught")
+    async def work():
+        terms.append(work.lock.token)
+        assert 1 == len(terms), "the program would never shut down"
+        with suppress(asyncio.CancelledError):
+            asyncio.current_task().cancel()
+            await asyncio.sleep(60)
+        work.lock._lock()._session.stop()
+        await registry.kv.txn([Put("lock/checkpoint", "1")], lock=work.lock)
+
+    async with registry:
+        with pytest.raises(LockLost):
+            await asyncio.create_task(work())
