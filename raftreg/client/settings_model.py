@@ -1,5 +1,6 @@
 """Finds the fields of an application's settings class, and builds the class from their values."""
 
+import contextlib
 import copy
 import dataclasses
 import inspect
@@ -129,7 +130,8 @@ class SettingsModel(Generic[T]):
         Fields without a value take theirs from `base`, an instance of the model or a dictionary.
         `supplied` is what the sources of an outer pydantic-settings model, such as the environment, have for this one.
         """
-        arguments = self._without_derived(self._arguments_of(base), base)
+        inherited = self._arguments_of(base)
+        arguments = _copied(self._without_derived(inherited, base))
         arguments |= {path[0]: value for path, value in values.items() if len(path) == 1}
         if not isinstance(supplied, dict):
             supplied = self._read_sources(arguments) if any(path[1:] for path in values) else {}
@@ -145,7 +147,7 @@ class SettingsModel(Generic[T]):
                 inner_supplied = next((supplied[name] for name in names if name in supplied), None)
                 # As an argument of the constructor, a default would override the sources.
                 if not inner_base and inner_supplied is None:
-                    inner_base = self._default(field)
+                    inner_base = self._default(field) or inherited.get(field.argument)
                 folder = self._folders[field.argument]
                 arguments[field.argument] = folder._arguments(inner, inner_base, inner_supplied)
         return arguments
@@ -225,32 +227,41 @@ class SettingsModel(Generic[T]):
         """
         if base is None or isinstance(base, dict):
             return arguments
-        for field in self._fields:
-            if field.is_required or field.argument not in arguments:
+        # If a URL and its parts can be derived from each other, the one with an empty default is the derived one.
+        fields = sorted(self._fields, key=lambda field: self._declaration(field).default not in (None, ""))
+        derived: list[SettingsField] = []
+        for field in fields:
+            # If pydantic's factory had derived the value, the field would not be among the arguments.
+            is_explicit = getattr(self._declaration(field), "default_factory_takes_validated_data", False)
+            if is_explicit or field.argument not in arguments:
                 continue
             others = {name: value for name, value in arguments.items() if name != field.argument}
-            if self._reproduces(others, base):
+            if self._reproduces(others, base, [*derived, field]):
+                derived.append(field)
                 arguments = others
         return arguments
 
-    def _reproduces(self, arguments: dict[str, Any], base: Any) -> bool:
+    def _reproduces(self, arguments: dict[str, Any], base: Any, omitted: list[SettingsField]) -> bool:
+        """Compare only the omitted fields, because another one, such as a timestamp, may never be equal."""
         try:
-            rebuilt = self._model(**copy.deepcopy(arguments))
-            return all(getattr(rebuilt, field.name) == getattr(base, field.name) for field in self._fields)
-        except (Exception, SystemExit):  # A validator needs the argument that was left out.
+            rebuilt = self._model(**_copied(arguments))
+            return all(getattr(rebuilt, field.name) == getattr(base, field.name) for field in omitted)
+        except (Exception, SystemExit):  # The model needs the argument that was left out.
             return False
+
+    def _declaration(self, field: SettingsField) -> Any:
+        """Return the library's description of a field, which has a `default` and may have a `default_factory`."""
+        if (pydantic_fields := _pydantic_fields(self._model)) is not None:
+            return pydantic_fields[field.name]
+        if field.name in getattr(self._model, "__dataclass_fields__", ()):
+            return self._model.__dataclass_fields__[field.name]
+        if isinstance(self._model, type) and issubclass(self._model, msgspec.Struct):
+            return next(one for one in msgspec.structs.fields(self._model) if one.name == field.name)
+        return inspect.signature(self._model).parameters[field.name]
 
     def _default(self, field: SettingsField) -> Any:
         """Return the default of a field that is a nested model, or None."""
-        declared: Any
-        if (pydantic_fields := _pydantic_fields(self._model)) is not None:
-            declared = pydantic_fields[field.name]
-        elif dataclasses.is_dataclass(self._model):
-            declared = self._model.__dataclass_fields__[field.name]
-        elif _is_record(self._model):
-            declared = next(one for one in msgspec.structs.fields(self._model) if one.name == field.name)
-        else:
-            declared = inspect.signature(self._model).parameters[field.name]
+        declared = self._declaration(field)
         nested = self._folders[field.argument]._model
         factory = getattr(declared, "default_factory", None)
         # The model as its own factory adds nothing to its defaults, and fails if it has required fields.
@@ -346,6 +357,16 @@ def contains_secret(hint: Any, outer: tuple[object, ...] = ()) -> bool:
         except TypeError:
             return True  # An annotation that cannot be resolved may be a secret type.
     return any(contains_secret(one, (*outer, hint)) for one in inner)
+
+
+def _copied(arguments: dict[str, Any]) -> dict[str, Any]:
+    """Copy the containers and models of a default, which a validator may change. Other objects stay shared."""
+    copies = dict(arguments)
+    for name, value in arguments.items():
+        if isinstance(value, list | dict | set) or _is_record(type(value)):
+            with contextlib.suppress(Exception):  # It may contain a lock or a TLS context.
+                copies[name] = copy.deepcopy(value)
+    return copies
 
 
 def _unsupported(reason: str) -> TypeError:

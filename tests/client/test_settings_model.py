@@ -5,12 +5,13 @@ import enum
 import re
 import socket
 import sys
+import threading
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Annotated, Literal, NamedTuple, NewType
+from typing import Annotated, Any, Literal, NamedTuple, NewType
 
 import msgspec
 import pydantic
@@ -496,3 +497,100 @@ def test_invalid_keys_do_not_discard_a_valid_folder(define):
     settings = load(model, {"db/host": "db1", "db/user": "shop", "limit": "x", "burst": "x"})
     assert database(host="db1", user="shop") == settings.value.db
     assert {"app/limit", "app/burst"} == set(settings.rejected)
+
+
+def with_default(default):
+    """Return a model whose folder `db` has this default."""
+    if isinstance(default, pydantic.BaseModel):
+        return pydantic.create_model("Model", db=(type(default), default))
+    return dataclasses.make_dataclass(
+        "Model", [("db", type(default), field(default_factory=lambda: default))]
+    )
+
+
+@pytest.mark.parametrize("helper", [object(), threading.Lock(), [threading.Lock()]])
+def test_a_value_is_derived_beside_one_that_cannot_be_compared_or_copied(helper):
+    @dataclass(frozen=True)
+    class Server(DataclassServer):
+        helper: Any = None
+
+    server = load(with_default(Server(helper=helper)), {"db/host": "db1"}).value.db
+    assert "db1:1" == server.url
+    assert helper is server.helper
+
+
+def test_a_required_value_is_derived_again():
+    class Server(pydantic.BaseModel):
+        host: str
+        url: str
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def derive_url(cls, values):
+            return {"url": f"{values['host']}:1"} | values
+
+    assert "db1:1" == load(with_default(Server(host="db0")), {"db/host": "db1"}).value.db.url
+
+
+@pytest.mark.parametrize("keys", [{"db/host": "db1"}, {"db/url": "db1:2"}])
+def test_a_model_may_take_either_a_url_or_its_parts(keys):
+    @dataclass
+    class Server:
+        host: str = "localhost"
+        port: str = "1"
+        url: str = ""
+
+        def __post_init__(self):
+            self.url = self.url or f"{self.host}:{self.port}"
+            self.host, self.port = self.url.split(":")
+
+    assert Server(url="db1:2") == load(with_default(Server("db0", "2")), keys).value.db
+
+
+def test_a_value_that_overrides_a_default_factory_is_not_taken_for_derived():
+    class Server(pydantic.BaseModel):
+        host: str
+        replica: str = pydantic.Field(default_factory=lambda values: values["host"])
+
+    server = load(with_default(Server(host="db0", replica="db0")), {"db/host": "db1"}).value.db
+    assert Server(host="db1", replica="db0") == server
+
+
+def test_a_key_keeps_the_other_values_of_a_derived_folder():
+    @dataclass
+    class Database:
+        server: DataclassServer | None = None
+
+        def __post_init__(self):
+            self.server = self.server or DataclassServer(port=2)
+
+    assert "db1:2" == load(with_default(Database()), {"db/server/host": "db1"}).value.db.server.url
+
+
+def test_a_validator_does_not_write_a_key_into_the_default():
+    class Database(pydantic.BaseModel):
+        host: str = "db0"
+        replica: PydanticServer
+
+        @pydantic.model_validator(mode="after")
+        def share_host(self):
+            self.replica.host = self.host
+            return self
+
+    settings = load(with_default(Database(replica=PydanticServer())), {"db/host": "db1"})
+    settings.update([])
+    assert "db0" == settings.value.db.replica.host
+
+
+def test_an_unrelated_key_changes_no_derived_value():
+    @dataclass
+    class Server:
+        host: str = "db0"
+        read_timeout: int | None = None
+        timeout: int | None = None
+
+        def __post_init__(self):
+            self.read_timeout = self.read_timeout or self.timeout or 30
+            self.timeout = self.timeout or 5
+
+    assert Server("db1", timeout=5) == load(with_default(Server(timeout=5)), {"db/host": "db1"}).value.db
