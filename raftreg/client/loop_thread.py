@@ -27,6 +27,8 @@ from raftreg.client.threads import (
     ThreadWaiter,
     block_sigterm,
     is_patched_by_gevent,
+    wait_for_exit,
+    wait_for_started_threads,
 )
 
 log = logging.getLogger("raftreg.client")
@@ -111,6 +113,11 @@ class LoopThread:
     def is_usable(self) -> bool:
         """Whether the loop's thread exists. A fork does not copy it, and it ends after the exit handlers."""
         return not self._is_finalizing() and self.pid == os.getpid()
+
+    @property
+    def native_id(self) -> int | None:
+        """The kernel's ID of the thread that runs the loop, or ran it last."""
+        return self._thread.native_id
 
     def start(self) -> None:
         """Run the loop in a new thread."""
@@ -306,6 +313,22 @@ def _before_fork() -> None:
         process.loop_thread.stop()
 
 
+def _before_uwsgi_fork() -> None:
+    """Pause the loop, and let all threads of the client exit.
+
+    Unlike `os.fork`, uWSGI does not reset the GIL in the child. If a thread holds, awaits or is releasing the GIL at
+    the fork, the worker hangs, perhaps much later.
+    """
+    process = _this_process()
+    if uwsgi_hooks.is_worker() or process.fork_depth or process.loop_thread is None:
+        _before_fork()  # This fork comes from Python, or the client has no threads.
+        return
+    wait_for_started_threads(_JOIN_S)  # before the pause, because a callback may need the loop
+    _before_fork()
+    wait_for_started_threads(_JOIN_S)
+    wait_for_exit(process.loop_thread.native_id, _JOIN_S)
+
+
 def _after_in_parent() -> None:
     process = _this_process()
     process.fork_depth -= 1
@@ -358,5 +381,5 @@ def _at_exit() -> None:
 
 os.register_at_fork(before=_before_fork, after_in_parent=_after_in_parent, after_in_child=_after_in_child)
 if uwsgi_hooks.is_active() and not uwsgi_hooks.is_worker():
-    uwsgi_hooks.register_at_fork(_before_fork, _after_in_parent, _after_in_child)
+    uwsgi_hooks.register_at_fork(_before_uwsgi_fork, _after_in_parent, _after_in_child)
 atexit.register(_at_exit)

@@ -2,16 +2,25 @@
 
 import asyncio
 import importlib
+import os
 import signal
 import sys
 import threading
+import time
+from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final, TypeVar
 
+from raftreg.clock import SystemClock
+
 T = TypeVar("T")
 
 _HUB_TIMER_S: Final = 60.0  # Without a pending timer, gevent takes a wait for another thread for a deadlock.
+_EXIT_POLL_S: Final = 0.001
+
+# The native IDs of the latest threads from `start_thread`. `threading` forgets a thread before it has exited.
+_started: deque[int | None] = deque(maxlen=100)
 
 
 class _SignalMask(threading.local):
@@ -34,14 +43,31 @@ def block_sigterm() -> None:
 
 def start_thread(thread: threading.Thread) -> None:
     """Start a thread without the effect of `block_sigterm`, which the application's subprocesses would inherit."""
-    if not _signal_mask.is_changed:
-        thread.start()
-        return
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+    if _signal_mask.is_changed:
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
     try:
         thread.start()
     finally:
-        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+        if _signal_mask.is_changed:
+            signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+    _started.append(thread.native_id)
+
+
+def wait_for_started_threads(timeout_s: float) -> None:
+    """Wait up to `timeout_s` for each thread from `start_thread`. One that is stuck delays only one call."""
+    native_ids = [_started.popleft() for _ in range(len(_started))]
+    for native_id in native_ids:
+        wait_for_exit(native_id, timeout_s)
+
+
+def wait_for_exit(native_id: int | None, timeout_s: float) -> None:
+    """Wait until Linux has removed a thread. Before Python 3.13, `join` returns while it is still releasing the GIL."""
+    if native_id == threading.get_native_id():  # the caller itself, or one of its greenlets
+        return
+    clock = SystemClock()
+    deadline = clock.now() + timeout_s
+    while os.path.exists(f"/proc/self/task/{native_id}") and clock.now() < deadline:
+        time.sleep(_EXIT_POLL_S)
 
 
 def _is_in_greenlet() -> bool:

@@ -259,3 +259,14 @@ def test_client_warns_if_uwsgi_does_not_run_its_greenlet(option, warns, node, re
     with running(command, tmp_path, node, SERVICE=service, PORT=str(port)):
         eventually(lambda: describe(port))
     assert warns == ("Set uWSGI's option `gevent`" in capfd.readouterr().err)
+
+
+@needs_uwsgi
+@pytest.mark.parametrize("thread", ["loop", "callback"])
+def test_uwsgi_forks_only_after_the_clients_threads_have_exited(thread, node, tmp_path):
+    """A thread that uses the GIL at the fork makes the worker hang, perhaps much later."""
+    port = free_port()
+    command = UWSGI.replace("-p2", "-p1").replace("django_shop", "threads_shop").format(port=port)
+    with running(command, tmp_path, node, BUSY=thread):
+        eventually(lambda: describe(port))
+        assert {"thread_was_running": False} == describe(port)
