@@ -270,3 +270,14 @@ def test_uwsgi_forks_only_after_the_clients_threads_have_exited(thread, node, tm
     with running(command, tmp_path, node, BUSY=thread):
         eventually(lambda: describe(port))
         assert {"thread_was_running": False} == describe(port)
+
+
+@needs_uwsgi
+def test_plugin_warns_if_uwsgis_master_cannot_send_heartbeats(node, registry, tmp_path, capfd):
+    port = free_port()
+    service = f"cheap-{port}"
+    command = UWSGI.replace("django_shop", "subprocess_shop").format(port=port)
+    command += " --cheap --gevent 10 --gevent-early-monkey-patch"
+    with running(command, tmp_path, node, SERVICE=service, PORT=str(port)):
+        eventually(lambda: registry.lookup(service).all)
+    assert "Remove uWSGI's options `cheap` and `idle`" in capfd.readouterr().err

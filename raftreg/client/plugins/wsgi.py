@@ -2,6 +2,7 @@
 
 import atexit
 import importlib
+import logging
 import os
 import signal
 import sys
@@ -22,6 +23,8 @@ from raftreg.client.threads import is_patched_by_gevent
 
 __all__ = ["registered"]
 
+log = logging.getLogger("raftreg.client")
+
 App = TypeVar("App")
 
 
@@ -41,6 +44,12 @@ def registered(
     if uwsgi_hooks.is_worker():
         registration.start()
     elif uwsgi_hooks.starts_workers_on_demand():
+        if is_patched_by_gevent("threading"):
+            log.warning(
+                "%s will turn critical, because gevent has patched uWSGI's master, which then sends no heartbeats. "
+                "Remove uWSGI's options `cheap` and `idle`.",
+                service,
+            )
         # No request would reach an unregistered server, so the master registers and its watchdog deregisters.
         registration.start()
     elif uwsgi_hooks.is_active():
