@@ -311,13 +311,18 @@ class RegisteredProgram:
         if self.registered:
             await self._readiness.update()
             await self._beat()
+        if not self.registered:
+            await self._wait_and_register()
+        # This also follows a first registration at once, to record what later checks compare with.
         if self.registered and await self._restores.was_restored():
             log.debug("The registry was restored or replaced, so %s is registered again.", self.id)
             self.registered = False
-        if not self.registered:
-            await self._find_address()
-            await self._until_listening()
-            await self._register_listening()
+            await self._wait_and_register()
+
+    async def _wait_and_register(self) -> None:
+        await self._find_address()
+        await self._until_listening()
+        await self._register_listening()
 
     def _report(self, error: Exception) -> None:
         log.debug("The %s is retried.", self._state.subject, exc_info=error)

@@ -12,6 +12,7 @@ import pytest
 
 from raftreg.client import AsyncClient, Client, Denied, Unavailable, registration
 from raftreg.client.readiness import Readiness
+from tests.client.conftest import Registrar
 from tests.client.following import Pool, eventually, logged
 from tests.client.listening import Program
 from tests.client.test_hidden_data import Secured
@@ -91,6 +92,34 @@ def test_a_forgotten_instance_is_registered_again(registry, node):
         node.put(f"/v1/agent/service/deregister/{me.id}")
         wait_until("the deregistration", lambda: not registry.lookup("forgotten"), 10)
         assert wait_until("the registration", lambda: bool(registry.lookup("forgotten")), 10)
+
+
+async def test_a_restore_just_after_a_late_registration_is_noticed(monkeypatch):
+    """A program registers late if its port opens late, or if it starts while the cluster is being rebuilt."""
+    pauses = asyncio.Queue()
+
+    async def pause(program):
+        resumed = asyncio.Event()
+        pauses.put_nowait(resumed)
+        await resumed.wait()
+
+    monkeypatch.setattr(registration, "_RESTORE_CHECK_S", 0.0)
+    monkeypatch.setattr(registration.RegisteredProgram, "_pause", pause)
+    with Registrar() as node, socket.socket() as listener:
+        listener.bind(("127.0.0.1", 0))
+        port = listener.getsockname()[1]
+        node.register("shop", port, ID=f"shop-127.0.0.1-{port}", Tags=["v1"])
+        backup = node.get("/v1/snapshot")
+        async with AsyncClient(node.address) as own, own.registered("shop", port=port, tags="v2", drain=0):
+            listener.listen()
+            after_registration = await pauses.get()
+            node._ask("PUT", "/v1/snapshot", backup)
+            after_registration.set()
+            after_heartbeat = await pauses.get()
+            instance = await own.pick("shop")
+            monkeypatch.undo()
+            after_heartbeat.set()
+    assert ("v2",) == instance.tags
 
 
 def test_hung_program_fails_its_ttl_check(registry, node):
