@@ -121,7 +121,7 @@ def async_leader(
                 if task.cancelling() > earlier_cancellations:
                     _warn_of_no_restart(key)
                     raise
-                if losses[0].key != key:  # The leader's own lock has logged its loss.
+                if not is_lost:  # Otherwise the leader's own lock has logged its loss.
                     log.warning("The leader function of %r starts again, because %s.", key, losses[0])
 
     return _with_lock(lead, leadership)

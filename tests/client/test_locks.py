@@ -594,8 +594,10 @@ def test_a_function_that_would_run_after_the_release_is_rejected(method, functio
         getattr(Client("127.0.0.1:1"), method)("key")(function)
 
 
-async def test_a_leader_says_so_when_another_lost_lock_restarts_it(node, caplog):
-    errors = [LockLost("lock/other")]
+@pytest.mark.parametrize("key", ["lock/other", "lead/restarted"])
+async def test_a_leader_says_so_when_a_loss_that_its_lock_has_not_seen_restarts_it(node, caplog, key):
+    """A fenced write finds the leader's own lock lost first if the node that watches the key hangs."""
+    errors = [LockLost(key)]
 
     async def work():
         if errors:
@@ -603,7 +605,7 @@ async def test_a_leader_says_so_when_another_lost_lock_restarts_it(node, caplog)
 
     async with AsyncClient(node.address) as registry:
         await registry.leader("lead/restarted")(work)()
-    assert 'starts again, because the lock "lock/other" is lost' in caplog.text
+    assert f'starts again, because the lock "{key}" is lost' in caplog.text
 
 
 async def test_a_session_that_locks_the_key_too_late_does_not_block_the_next_attempt(node, monkeypatch):
