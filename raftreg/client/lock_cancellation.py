@@ -17,6 +17,7 @@ class LossCancellation:
 
     def __init__(self, task: asyncio.Task[object], key: str) -> None:
         self.is_requested = False
+        self._is_withdrawn_by_block = False
         self._task = task
         self._message = str(LockLost(key))
         self._count_at_entry = task.cancelling()
@@ -29,6 +30,8 @@ class LossCancellation:
 
     def withdraw(self, error: BaseException | None) -> bool:
         """End the cancellation, and return whether it alone has caused the block's error."""
+        if self._is_withdrawn_by_block:
+            return False  # A second `uncancel` would withdraw the application's own cancellation.
         if self._timer is not None:
             self._timer.cancel()
         # As in asyncio.timeout: an outside cancellation must still propagate.
@@ -44,3 +47,5 @@ class LossCancellation:
         if self._task.cancelling() > self._count_at_entry:
             self._task.uncancel()  # so that the loss counts only once
             self.request()
+        else:
+            self._is_withdrawn_by_block = True

@@ -345,3 +345,23 @@ async def test_a_cancelled_leader_ends_even_if_its_error_does_not_show_the_cance
     async with registry:
         with pytest.raises(LockLost):
             await asyncio.create_task(work())
+
+
+async def test_a_block_that_has_withdrawn_the_cancellation_can_still_be_shut_down(node, monkeypatch):
+    """LockLost in place of the shutdown's cancellation would restart a leader function."""
+
+    async def work(registry):
+        task = asyncio.current_task()
+        async with registry.lock("lock/withdrawn-shutdown") as lock:
+            lock._session._lose("An outage.")
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(60)
+            task.uncancel()
+            await asyncio.sleep(0.1)
+            task.cancel()
+            await asyncio.sleep(60)
+
+    monkeypatch.setattr("raftreg.client.lock_cancellation._CANCEL_AGAIN_S", 0.02)
+    async with AsyncClient(node.address) as registry:
+        (error,) = await asyncio.gather(work(registry), return_exceptions=True)
+    assert isinstance(error, asyncio.CancelledError)
