@@ -145,15 +145,19 @@ class LoopThread:
             try:
                 self._loop.run_forever()
                 return
-            except (KeyboardInterrupt, SystemExit, Exception) as error:
+            except BaseException as error:
                 if not self.is_greenlet:
                     raise
+                gevent = sys.modules["gevent"]
+                if isinstance(error, gevent.GreenletExit):
+                    raise
+                if isinstance(error, gevent.Timeout):
+                    continue  # An earlier `select` was interrupted before it could cancel its timeout.
                 if error is forwarded:
                     continue  # Each task that awaits the interrupted one raises the exception again.
                 forwarded = error
                 # A signal handler raises in whichever greenlet is running. The exception is meant for the main
                 # greenlet, which still needs this loop to leave its blocks.
-                gevent = sys.modules["gevent"]
                 gevent.kill(gevent.get_hub().parent, error)
                 self._replace_selector()  # An interrupted `select` can leave gevent's selector inconsistent.
 

@@ -718,3 +718,26 @@ def test_a_watch_survives_ctrl_c_inside_its_task_under_gevent(run):
         print(registry.health().ok)
     """
     assert "True" == run(program, first="from gevent import monkey; monkey.patch_all()")
+
+
+@pytest.mark.parametrize("error", ["SystemExit", "Shutdown"])
+def test_signal_that_leaves_the_selectors_timeout_running_does_not_end_the_loop(run, error):
+    program = f"""
+        import gevent
+        from raftreg.client.loop_thread import shared_loop_thread
+        class Shutdown(BaseException):
+            pass
+        def interrupted_select(timeout):
+            gevent.Timeout.start_new(0.01)
+            raise {error}
+        signal.alarm(30)
+        registry = Client()
+        registry.kv.put(KEY, "1")
+        try:
+            shared_loop_thread()._selector.select = interrupted_select
+            registry.kv.get(KEY)
+        except {error}:
+            time.sleep(0.05)
+            print(registry.kv.get(KEY).text)
+    """
+    assert "1" == run(program, first="from gevent import monkey; monkey.patch_all()")
