@@ -82,7 +82,7 @@ class _BalancingMiddleware:
                     raise
             else:
                 cast(_Response, response).finish_after_body(attempts)
-                _keep_redirect_in_service(response, request)
+                _keep_redirect_in_service(response, request, self._hosts)
                 return response
 
     def _is_for_service(self, url: URL) -> bool:
@@ -162,15 +162,21 @@ async def _read_ahead(response: ClientResponse) -> None:
         response.content.feed_eof()
 
 
-def _keep_redirect_in_service(response: ClientResponse, request: ClientRequest) -> None:
-    """Remove the instance's own address from a redirect. aiohttp would see another origin, and drop credentials."""
+def _keep_redirect_in_service(
+    response: ClientResponse, request: ClientRequest, hosts: tuple[str, ...]
+) -> None:
+    """Remove the service's own host from a redirect. aiohttp would see another origin, and drop credentials."""
     if not 300 <= response.status < 400:
         return
     try:
         target = URL(response.headers.get("Location", ""), encoded=True)
         # Frameworks build a redirect from the Host header, which the caller may have set.
         own_urls = request.url, URL(f"{request.url.scheme}://{request.headers['Host']}", encoded=True)
-        if (target.host, target.port) not in [(url.host, url.port) for url in own_urls]:
+        names_instance = (target.host, target.port) in [(url.host, url.port) for url in own_urls]
+        # An upgrade to HTTPS needs its scheme.
+        is_upgrade = target.scheme not in ("http", request.url.scheme)
+        names_service = target.host in hosts and target.is_default_port() and not is_upgrade
+        if not (names_instance or names_service):
             return
     except ValueError:
         return  # aiohttp reports the invalid location when it follows the redirect.

@@ -617,3 +617,14 @@ def test_a_retry_returns_to_the_only_reachable_instance(service, library):
     service.add(is_busy_once)
     service.add_refusing()
     assert (200, "GET /") == service.caller(library, by=first).send("GET", "/")
+
+
+def test_a_redirect_to_the_name_of_the_service_keeps_its_credentials(service, node):
+    async def knows_its_name(request):
+        if request.path == "/orders":
+            raise web.HTTPSeeOther(f"http://{service.name}/orders/7")
+        return web.Response(text=request.headers.get("Authorization", "anonymous"))
+
+    service.add(knows_its_name)
+    with Client(node.address) as registry:
+        assert "x" == registry.http(service.name).post("/orders", headers={"Authorization": "x"}).text
