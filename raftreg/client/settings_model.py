@@ -147,7 +147,9 @@ class SettingsModel(Generic[T]):
                 inner_supplied = next((supplied[name] for name in names if name in supplied), None)
                 # As an argument of the constructor, a default would override the sources.
                 if not inner_base and inner_supplied is None:
-                    inner_base = self._default(field) or inherited.get(field.argument)
+                    # A folder without a default of its own may have been created by a validator of `base`.
+                    has_default = not field.is_required and self._declaration(field).default is not None
+                    inner_base = self._default(field) if has_default else inherited.get(field.argument)
                 folder = self._folders[field.argument]
                 arguments[field.argument] = folder._arguments(inner, inner_base, inner_supplied)
         return arguments
@@ -364,7 +366,7 @@ def _copied(arguments: dict[str, Any]) -> dict[str, Any]:
     copies = dict(arguments)
     for name, value in arguments.items():
         if isinstance(value, list | dict | set) or _is_record(type(value)):
-            with contextlib.suppress(Exception):  # It may contain a lock or a TLS context.
+            with contextlib.suppress(TypeError):  # It may contain a lock or a TLS context.
                 copies[name] = copy.deepcopy(value)
     return copies
 

@@ -594,3 +594,21 @@ def test_an_unrelated_key_changes_no_derived_value():
             self.timeout = self.timeout or 5
 
     assert Server("db1", timeout=5) == load(with_default(Server(timeout=5)), {"db/host": "db1"}).value.db
+
+
+def test_a_value_that_a_model_passes_to_its_folder_follows_the_keys():
+    @dataclass
+    class Pool:
+        host: str = ""
+        size: int = 1
+
+    @dataclass
+    class Database:
+        host: str
+        pool: Pool = field(default_factory=Pool)
+
+        def __post_init__(self):
+            self.pool.host = self.pool.host or self.host
+
+    settings = load(with_default(Database("db0")), {"db/host": "db1", "db/pool/size": "2"})
+    assert Pool("db1", 2) == settings.value.db.pool
