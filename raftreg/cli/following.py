@@ -31,6 +31,8 @@ from raftreg.model import SERVER_SERVICE
 T = TypeVar("T")
 
 _RETRY_S: Final = 1.0
+# A signal that arrives just before a wait, or in another thread, is handled only when the wait ends.
+_SIGNAL_CHECK_S: Final = 1.0
 
 
 @contextmanager
@@ -70,7 +72,10 @@ def _blocking(values: AsyncGenerator[T]) -> Iterator[T]:
     task = shared_loop_thread().run(start())
     try:
         while True:
-            result = results.get()
+            try:
+                result = results.get(timeout=_SIGNAL_CHECK_S)
+            except queue.Empty:
+                continue
             if isinstance(result, Exception):
                 raise result
             yield result

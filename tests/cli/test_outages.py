@@ -1,8 +1,10 @@
 """Long-running commands with a replaced cluster or a failing handler. tests/matrix has the other faults."""
 
+import asyncio
 import errno
 import json
 import os
+import signal
 import subprocess
 import sys
 import threading
@@ -12,6 +14,7 @@ from contextlib import ExitStack
 import pytest
 
 from raftreg.cli.events import run_at_bursts
+from raftreg.cli.following import _blocking
 from raftreg.cli.lock import SessionLock
 from raftreg.cli.outages import CommandWatchState
 from raftreg.cli.transport import Client, Timeouts, Unreachable, call_with_timeout, explain
@@ -295,3 +298,17 @@ def test_a_closed_connection_is_reported_in_whole_sentences(node, capsys):
     warning = capsys.readouterr().err
     assert f"{cause}. If this lasts" in warning
     assert "?." not in warning
+
+
+def test_a_signal_ends_an_idle_watch_even_if_it_does_not_interrupt_the_wait():
+    async def signal_own_thread():
+        await asyncio.sleep(0.2)
+        signal.pthread_kill(threading.get_ident(), signal.SIGINT)
+        await asyncio.sleep(10)
+        changes.append("change")
+        yield
+
+    changes = []
+    with pytest.raises(KeyboardInterrupt):
+        next(_blocking(signal_own_thread()))
+    assert [] == changes, "the signal took effect only with the next change"

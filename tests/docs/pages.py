@@ -98,8 +98,14 @@ class Reader:
         """End what runs in the background."""
         for process in self._running:
             process.send_signal(signal.SIGTERM)
-        for process in self._running:
-            process.wait(20)
+        try:
+            for process in self._running:
+                process.wait(20)
+        finally:
+            # A process that is left over would fail an unrelated test with a ResourceWarning.
+            for process in self._running:
+                process.kill()
+                process.wait()
 
     def port(self, port: str) -> str:
         """The free port that stands for one of the manual."""
