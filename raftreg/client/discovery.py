@@ -135,7 +135,7 @@ class Lookups:
         max_age: float | None,
         without: Iterable[ServiceInstance] = (),
     ) -> ServiceInstance:
-        """Implement `AsyncClient.pick`. Instances in `without` are chosen only as a last resort."""
+        """Choose an instance, and one in `without` only as a last resort. Earlier releases had this method."""
         found = await self.find(name, None, max_age)
         return choose_instance(found, self.calls(name), tag, by, prefer, tuple(without))
 

@@ -130,8 +130,7 @@ class SettingsModel(Generic[T]):
         Fields without a value take theirs from `base`, an instance of the model or a dictionary.
         `supplied` is what the sources of an outer pydantic-settings model, such as the environment, have for this one.
         """
-        inherited = self._arguments_of(base)
-        arguments = _copied(self._without_derived(inherited, base))
+        arguments = _copied(self._arguments_of(base))
         arguments |= {path[0]: value for path, value in values.items() if len(path) == 1}
         if not isinstance(supplied, dict):
             supplied = self._read_sources(arguments) if any(path[1:] for path in values) else {}
@@ -147,9 +146,7 @@ class SettingsModel(Generic[T]):
                 inner_supplied = next((supplied[name] for name in names if name in supplied), None)
                 # As an argument of the constructor, a default would override the sources.
                 if not inner_base and inner_supplied is None:
-                    # A folder without a default of its own may have been created by a validator of `base`.
-                    has_default = not field.is_required and self._declaration(field).default is not None
-                    inner_base = self._default(field) if has_default else inherited.get(field.argument)
+                    inner_base = self._default(field)
                 folder = self._folders[field.argument]
                 arguments[field.argument] = folder._arguments(inner, inner_base, inner_supplied)
         return arguments
@@ -221,35 +218,6 @@ class SettingsModel(Generic[T]):
         fields = [field for field in self._fields if given is None or field.name in given]
         extra: dict[str, Any] = getattr(base, "model_extra", None) or {}
         return extra | {field.argument: getattr(base, field.name) for field in fields}
-
-    def _without_derived(self, arguments: dict[str, Any], base: Any) -> dict[str, Any]:
-        """Leave out the arguments that the model does not need in order to arrive at the values of `base`.
-
-        Otherwise a URL that a validator has derived from the default host would not follow the key of the host.
-        """
-        if base is None or isinstance(base, dict):
-            return arguments
-        # If a URL and its parts can be derived from each other, the one with an empty default is the derived one.
-        fields = sorted(self._fields, key=lambda field: self._declaration(field).default not in (None, ""))
-        derived: list[SettingsField] = []
-        for field in fields:
-            # If pydantic's factory had derived the value, the field would not be among the arguments.
-            is_explicit = getattr(self._declaration(field), "default_factory_takes_validated_data", False)
-            if is_explicit or field.argument not in arguments:
-                continue
-            others = {name: value for name, value in arguments.items() if name != field.argument}
-            if self._reproduces(others, base, [*derived, field]):
-                derived.append(field)
-                arguments = others
-        return arguments
-
-    def _reproduces(self, arguments: dict[str, Any], base: Any, omitted: list[SettingsField]) -> bool:
-        """Compare only the omitted fields, because another one, such as a timestamp, may never be equal."""
-        try:
-            rebuilt = self._model(**_copied(arguments))
-            return all(getattr(rebuilt, field.name) == getattr(base, field.name) for field in omitted)
-        except (Exception, SystemExit):  # The model needs the argument that was left out.
-            return False
 
     def _declaration(self, field: SettingsField) -> Any:
         """Return the library's description of a field, which has a `default` and may have a `default_factory`."""

@@ -485,10 +485,15 @@ class PydanticServer(pydantic.BaseModel):
 
 
 @pytest.mark.parametrize("server", [DataclassServer, PydanticServer])
-@pytest.mark.parametrize(("given", "url"), [({}, "db1:1"), ({"port": 2}, "db1:2"), ({"url": "own"}, "own")])
-def test_a_value_that_a_default_has_derived_follows_the_keys(server, given, url):
-    model = pydantic.create_model("Model", db=(server, server(**given)))
-    assert url == load(model, {"db/host": "db1"}).value.db.url
+def test_a_value_is_derived_from_the_keys_if_the_model_is_its_own_default_factory(server):
+    model = pydantic.create_model("Model", db=(server, pydantic.Field(default_factory=server)))
+    assert "db1:1" == load(model, {"db/host": "db1"}).value.db.url
+
+
+@pytest.mark.parametrize("server", [DataclassServer, PydanticServer])
+def test_a_key_keeps_an_explicit_value_that_the_model_could_also_derive(server):
+    model = with_default(server(url="localhost:1"))
+    assert "localhost:1" == load(model, {"db/host": "db1"}).value.db.url
 
 
 def test_invalid_keys_do_not_discard_a_valid_folder(define):
@@ -509,62 +514,14 @@ def with_default(default):
 
 
 @pytest.mark.parametrize("helper", [object(), threading.Lock(), [threading.Lock()]])
-def test_a_value_is_derived_beside_one_that_cannot_be_compared_or_copied(helper):
+def test_a_default_may_have_a_value_that_cannot_be_copied(helper):
     @dataclass(frozen=True)
     class Server(DataclassServer):
         helper: Any = None
 
     server = load(with_default(Server(helper=helper)), {"db/host": "db1"}).value.db
-    assert "db1:1" == server.url
+    assert "db1" == server.host
     assert helper is server.helper
-
-
-def test_a_required_value_is_derived_again():
-    class Server(pydantic.BaseModel):
-        host: str
-        url: str
-
-        @pydantic.model_validator(mode="before")
-        @classmethod
-        def derive_url(cls, values):
-            return {"url": f"{values['host']}:1"} | values
-
-    assert "db1:1" == load(with_default(Server(host="db0")), {"db/host": "db1"}).value.db.url
-
-
-@pytest.mark.parametrize("keys", [{"db/host": "db1"}, {"db/url": "db1:2"}])
-def test_a_model_may_take_either_a_url_or_its_parts(keys):
-    @dataclass
-    class Server:
-        host: str = "localhost"
-        port: str = "1"
-        url: str = ""
-
-        def __post_init__(self):
-            self.url = self.url or f"{self.host}:{self.port}"
-            self.host, self.port = self.url.split(":")
-
-    assert Server(url="db1:2") == load(with_default(Server("db0", "2")), keys).value.db
-
-
-def test_a_value_that_overrides_a_default_factory_is_not_taken_for_derived():
-    class Server(pydantic.BaseModel):
-        host: str
-        replica: str = pydantic.Field(default_factory=lambda values: values["host"])
-
-    server = load(with_default(Server(host="db0", replica="db0")), {"db/host": "db1"}).value.db
-    assert Server(host="db1", replica="db0") == server
-
-
-def test_a_key_keeps_the_other_values_of_a_derived_folder():
-    @dataclass
-    class Database:
-        server: DataclassServer | None = None
-
-        def __post_init__(self):
-            self.server = self.server or DataclassServer(port=2)
-
-    assert "db1:2" == load(with_default(Database()), {"db/server/host": "db1"}).value.db.server.url
 
 
 def test_a_validator_does_not_write_a_key_into_the_default():
@@ -580,35 +537,3 @@ def test_a_validator_does_not_write_a_key_into_the_default():
     settings = load(with_default(Database(replica=PydanticServer())), {"db/host": "db1"})
     settings.update([])
     assert "db0" == settings.value.db.replica.host
-
-
-def test_an_unrelated_key_changes_no_derived_value():
-    @dataclass
-    class Server:
-        host: str = "db0"
-        read_timeout: int | None = None
-        timeout: int | None = None
-
-        def __post_init__(self):
-            self.read_timeout = self.read_timeout or self.timeout or 30
-            self.timeout = self.timeout or 5
-
-    assert Server("db1", timeout=5) == load(with_default(Server(timeout=5)), {"db/host": "db1"}).value.db
-
-
-def test_a_value_that_a_model_passes_to_its_folder_follows_the_keys():
-    @dataclass
-    class Pool:
-        host: str = ""
-        size: int = 1
-
-    @dataclass
-    class Database:
-        host: str
-        pool: Pool = field(default_factory=Pool)
-
-        def __post_init__(self):
-            self.pool.host = self.pool.host or self.host
-
-    settings = load(with_default(Database("db0")), {"db/host": "db1", "db/pool/size": "2"})
-    assert Pool("db1", 2) == settings.value.db.pool
