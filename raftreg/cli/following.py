@@ -23,6 +23,7 @@ from raftreg.client.events import EventStream
 from raftreg.client.failover import KnownNodes, RegistryRequest, Reply
 from raftreg.client.kv import KEYS
 from raftreg.client.loop_thread import shared_loop_thread
+from raftreg.client.threads import SIGNAL_CHECK_S
 from raftreg.client.transport import Requests
 from raftreg.clock import SystemClock
 from raftreg.errors import RaftregError
@@ -31,8 +32,6 @@ from raftreg.model import SERVER_SERVICE
 T = TypeVar("T")
 
 _RETRY_S: Final = 1.0
-# A signal that arrives just before a wait, or in another thread, is handled only when the wait ends.
-_SIGNAL_CHECK_S: Final = 1.0
 
 
 @contextmanager
@@ -73,7 +72,7 @@ def _blocking(values: AsyncGenerator[T]) -> Iterator[T]:
     try:
         while True:
             try:
-                result = results.get(timeout=_SIGNAL_CHECK_S)
+                result = results.get(timeout=SIGNAL_CHECK_S)
             except queue.Empty:
                 continue
             if isinstance(result, Exception):

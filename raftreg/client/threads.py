@@ -18,6 +18,8 @@ T = TypeVar("T")
 
 _HUB_TIMER_S: Final = 60.0  # Without a pending timer, gevent takes a wait for another thread for a deadlock.
 _EXIT_POLL_S: Final = 0.001
+# A signal that arrives just before a wait, or in another thread, is handled only when the wait ends.
+SIGNAL_CHECK_S: Final = 1.0
 
 # The native IDs of the latest threads from `start_thread`. `threading` forgets a thread before it has exited.
 _started: deque[int | None] = deque(maxlen=100)
@@ -90,7 +92,8 @@ class ThreadWaiter:
         self._asleep.acquire()
 
     def wait(self) -> None:
-        self._asleep.acquire()
+        while not self._asleep.acquire(timeout=SIGNAL_CHECK_S):
+            pass
 
     def wake(self) -> None:
         self._asleep.release()

@@ -5,14 +5,17 @@ import gc
 import inspect
 import itertools
 import json
+import signal
 import socket
 import sys
+import threading
 from contextlib import suppress
 
 import anyio
 import pytest
 
 from raftreg.client import AsyncClient, Client, LockLost, Put
+from raftreg.client.loop_thread import shared_loop_thread
 from raftreg.client.sync_locks import BlockingLock
 
 
@@ -365,3 +368,16 @@ async def test_a_block_that_has_withdrawn_the_cancellation_can_still_be_shut_dow
     async with AsyncClient(node.address) as registry:
         (error,) = await asyncio.gather(work(registry), return_exceptions=True)
     assert isinstance(error, asyncio.CancelledError)
+
+
+def test_a_signal_ends_a_synchronous_call_even_if_it_does_not_interrupt_the_wait():
+    async def signal_own_thread():
+        await asyncio.sleep(0.2)
+        signal.pthread_kill(threading.get_ident(), signal.SIGINT)
+        await asyncio.sleep(10)
+        finished.set()
+
+    finished = threading.Event()
+    with pytest.raises(KeyboardInterrupt):
+        shared_loop_thread().run(signal_own_thread())
+    assert not finished.is_set()
