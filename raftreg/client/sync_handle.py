@@ -86,7 +86,16 @@ def _resume_subscriptions() -> None:
     """Restart the clients with callbacks after a fork, since the child may never call them."""
     for handle in set(_subscribed.values()):
         # `Thread.start` waits, which under gevent would run other greenlets in the middle of the fork.
-        _thread.start_new_thread(handle.client, ())
+        _thread.start_new_thread(_resume, (handle,))
+
+
+def _resume(handle: ClientHandle) -> None:
+    try:
+        handle.client()
+    except RuntimeError:
+        # A new Celery worker replaces the locks of `logging` once. If asyncio is logging the creation of the loop
+        # at that moment, it cannot release its lock.
+        handle.client()
 
 
 os.register_at_fork(after_in_child=_resume_subscriptions)

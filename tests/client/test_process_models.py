@@ -741,3 +741,27 @@ def test_signal_that_leaves_the_selectors_timeout_running_does_not_end_the_loop(
             print(registry.kv.get(KEY).text)
     """
     assert "1" == run(program, first="from gevent import monkey; monkey.patch_all()")
+
+
+def test_callback_continues_in_a_child_that_replaces_the_logging_lock(run):
+    """Celery does that in each new worker, while the client may be creating its event loop."""
+    program = """
+        import logging
+        def replace_lock():
+            logging._lock = threading.RLock()
+            return logging.WARNING
+        registry = Client()
+        sizes = []
+        registry.config(PREFIX, Pool).on_change(lambda pool: sizes.append(pool.size))
+        logger = logging.getLogger("asyncio")
+        logger.setLevel(logging.WARNING)  # This clears a cache, so the next message takes the lock.
+        logger.getEffectiveLevel = replace_lock
+        sys.unraisablehook = lambda error: None  # asyncio cannot finalize a loop whose constructor has failed.
+        if os.fork() == 0:
+            wait_for(lambda: 2 in sizes)
+            os._exit(0)
+        del logger.getEffectiveLevel
+        registry.kv.put(KEY, "2")
+        print(os.wait()[1])
+    """
+    assert "0" == run(program)
