@@ -6,7 +6,6 @@ import os
 import signal
 import sys
 import threading
-import time
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -69,7 +68,7 @@ def wait_for_exit(native_id: int | None, timeout_s: float) -> None:
     clock = SystemClock()
     deadline = clock.now() + timeout_s
     while os.path.exists(f"/proc/self/task/{native_id}") and clock.now() < deadline:
-        time.sleep(_EXIT_POLL_S)
+        threading.Event().wait(_EXIT_POLL_S)
 
 
 def _is_in_greenlet() -> bool:
