@@ -99,6 +99,8 @@ class LockSession:
             try:
                 await step()
             except Exception as error:
+                if not self.is_valid:
+                    return  # After a pause of this program, a timeout would blame the network for the loss.
                 self._failing.add(step)
                 self._state.fail(error, grace_s=_FAILOVER_S)
                 await asyncio.sleep(RETRY_S)

@@ -9,6 +9,7 @@ import signal
 import socket
 import sys
 import threading
+import time
 from contextlib import suppress
 
 import anyio
@@ -381,3 +382,21 @@ def test_a_signal_ends_a_synchronous_call_even_if_it_does_not_interrupt_the_wait
     with pytest.raises(KeyboardInterrupt):
         shared_loop_thread().run(signal_own_thread())
     assert not finished.is_set()
+
+
+async def test_a_blocked_event_loop_is_not_reported_as_a_network_failure(node, monkeypatch, caplog):
+    """The query on the key times out too, and its timer runs before that of the session."""
+
+    async def work(registry):
+        async with registry.lock("lock/blocked-loop") as lock:
+            await asyncio.sleep(0)  # starts the query
+            while lock.held:
+                time.sleep(0.01)  # noqa: ASYNC251  # the program hangs
+            await asyncio.sleep(60)
+
+    monkeypatch.setattr("raftreg.client.lock_session.VALID_TTL_RATIO", 0.05)
+    monkeypatch.setattr("raftreg.client.lock_session.WATCH_TIMEOUT_S", 0.2)
+    async with AsyncClient(node.address) as registry:
+        with pytest.raises(LockLost):
+            await work(registry)
+    assert "its event loop was blocked" in caplog.text
