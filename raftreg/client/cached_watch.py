@@ -186,13 +186,16 @@ class CachedWatch:
 
     async def _apply_rows(self) -> None:
         rows = self._rows.rows
-        if rows is not self._applied:
+        has_changed = rows is not self._applied
+        if has_changed:
             with self._reporting_if_stuck(
                 "The model's validation does not return. Make sure that it cannot block."
             ):
                 await self._apply(rows)
             self._applied = rows
-            for subscription in list(self._subscriptions):
+        for subscription in list(self._subscriptions):
+            # The parent process may have forked before the callback had handled the current value.
+            if has_changed or subscription._is_inherited:
                 subscription._notify()
 
     async def _assume_stored(self) -> bool:

@@ -60,16 +60,30 @@ class ChangeSubscription:
         self._is_closed = True
         self._on_close(self)
 
+    @property
+    def _is_inherited(self) -> bool:
+        """Whether this is a forked child that has not been notified yet."""
+        return self._pid != os.getpid()
+
     def _reset_for_process(self) -> None:
         self._pid = os.getpid()
         self._lock = threading.Lock()
         self._has_thread = False
+        self._calling_thread: threading.Thread | None = None
         self._called_at = 0.0  # when the latest call began
         self._is_stuck = False  # whether that was reported
 
+    def _was_cut_off_by_fork(self) -> bool:
+        """Return whether the parent was in the middle of a call, which this child must therefore repeat.
+
+        A callback that has forked continues as the child's main thread. Repeating it, here or in a grandchild, would
+        fork without end.
+        """
+        return self._pid == os.getppid() and self._calling_thread not in (None, threading.main_thread())
+
     def _warn_if_stuck(self, limit_s: float) -> None:
         """Warn once if a change is waiting for a call that has been running for `limit_s`."""
-        if self._pid != os.getpid():
+        if self._is_inherited:
             return  # The lock and the call belong to the parent process.
         with self._lock:
             if self._is_stuck or not self._has_news or self._clock.now() - self._called_at < limit_s:
@@ -79,7 +93,9 @@ class ChangeSubscription:
 
     def _notify(self) -> None:
         """Make sure that the callback gets the current value."""
-        if self._pid != os.getpid():
+        if self._is_inherited:
+            if self._was_cut_off_by_fork():
+                self._delivered = None
             self._reset_for_process()  # A fork copies no threads.
         with self._lock:
             self._has_news = True
@@ -112,12 +128,14 @@ class ChangeSubscription:
             try:
                 value = self._read()
                 if self._delivered is None or not self._is_same(self._delivered, value):
+                    self._calling_thread = threading.current_thread()
                     self._delivered = value
                     self._callback(value)
             except BaseException:  # Even SystemExit would only end this thread, and without a word.
                 log.exception(
                     "The callback for the %s failed. It is called again at the next change.", self._subject
                 )
+            self._calling_thread = None
 
 
 def first_callback_error(subscriptions: set[ChangeSubscription]) -> str | None:

@@ -765,3 +765,31 @@ def test_callback_continues_in_a_child_that_replaces_the_logging_lock(run):
         print(os.wait()[1])
     """
     assert "0" == run(program)
+
+
+@pytest.mark.parametrize(("forker", "calls"), [("main", "2"), ("callback", "1")])
+def test_a_child_repeats_a_callback_unless_that_has_forked_it(run, forker, calls):
+    program = f"""
+        pids = []
+        def fork_if(name):
+            if name == {forker!r} and len(pids) == 1:
+                if os.fork() == 0:
+                    wait_for(lambda: len(pids) >= {calls})
+                    time.sleep(0.5)
+                    print(len(pids), flush=True)
+                else:
+                    os.wait()
+                os._exit(0)
+            time.sleep(60)
+        def callback(pool):
+            pids.append(os.getpid())
+            has_subscribed.wait()
+            fork_if("callback")
+        has_subscribed = threading.Event()
+        Client().config(PREFIX, Pool).on_change(callback)
+        has_subscribed.set()
+        wait_for(lambda: pids)
+        time.sleep(0.1)
+        fork_if("main")
+    """
+    assert calls == run(program)
