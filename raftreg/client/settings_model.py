@@ -1,6 +1,5 @@
 """Finds the fields of an application's settings class, and builds the class from their values."""
 
-import contextlib
 import copy
 import dataclasses
 import inspect
@@ -130,7 +129,7 @@ class SettingsModel(Generic[T]):
         Fields without a value take theirs from `base`, an instance of the model or a dictionary.
         `supplied` is what the sources of an outer pydantic-settings model, such as the environment, have for this one.
         """
-        arguments = _copied(self._arguments_of(base))
+        arguments: dict[str, Any] = _copied(self._arguments_of(base))
         arguments |= {path[0]: value for path, value in values.items() if len(path) == 1}
         if not isinstance(supplied, dict):
             supplied = self._read_sources(arguments) if any(path[1:] for path in values) else {}
@@ -329,14 +328,13 @@ def contains_secret(hint: Any, outer: tuple[object, ...] = ()) -> bool:
     return any(contains_secret(one, (*outer, hint)) for one in inner)
 
 
-def _copied(arguments: dict[str, Any]) -> dict[str, Any]:
+def _copied(value: Any) -> Any:
     """Copy the containers and models of a default, which a validator may change. Other objects stay shared."""
-    copies = dict(arguments)
-    for name, value in arguments.items():
-        if isinstance(value, list | dict | set) or _is_record(type(value)):
-            with contextlib.suppress(TypeError):  # It may contain a lock or a TLS context.
-                copies[name] = copy.deepcopy(value)
-    return copies
+    if type(value) is dict:
+        return {key: _copied(item) for key, item in value.items()}
+    if type(value) in (list, set):
+        return type(value)(_copied(item) for item in value)
+    return copy.copy(value) if _is_record(type(value)) else value
 
 
 def _unsupported(reason: str) -> TypeError:
