@@ -17,7 +17,6 @@ class LossCancellation:
 
     def __init__(self, task: asyncio.Task[object], key: str) -> None:
         self.is_requested = False
-        self._is_withdrawn_by_block = False
         self._task = task
         self._message = str(LockLost(key))
         self._count_at_entry = task.cancelling()
@@ -30,8 +29,6 @@ class LossCancellation:
 
     def withdraw(self, error: BaseException | None) -> bool:
         """End the cancellation, and return whether it alone has caused the block's error."""
-        if self._is_withdrawn_by_block:
-            return False  # A second `uncancel` would withdraw the application's own cancellation.
         if self._timer is not None:
             self._timer.cancel()
         # As in asyncio.timeout: an outside cancellation must still propagate.
@@ -47,5 +44,3 @@ class LossCancellation:
         if self._task.cancelling() > self._count_at_entry:
             self._task.uncancel()  # so that the loss counts only once
             self.request()
-        else:
-            self._is_withdrawn_by_block = True

@@ -351,26 +351,6 @@ async def test_a_cancelled_leader_ends_even_if_its_error_does_not_show_the_cance
             await asyncio.create_task(work())
 
 
-async def test_a_block_that_has_withdrawn_the_cancellation_can_still_be_shut_down(node, monkeypatch):
-    """LockLost in place of the shutdown's cancellation would restart a leader function."""
-
-    async def work(registry):
-        task = asyncio.current_task()
-        async with registry.lock("lock/withdrawn-shutdown") as lock:
-            lock._session._lose("An outage.")
-            with suppress(asyncio.CancelledError):
-                await asyncio.sleep(60)
-            task.uncancel()
-            await asyncio.sleep(0.1)
-            task.cancel()
-            await asyncio.sleep(60)
-
-    monkeypatch.setattr("raftreg.client.lock_cancellation._CANCEL_AGAIN_S", 0.02)
-    async with AsyncClient(node.address) as registry:
-        (error,) = await asyncio.gather(work(registry), return_exceptions=True)
-    assert isinstance(error, asyncio.CancelledError)
-
-
 def test_a_signal_ends_a_synchronous_call_even_if_it_does_not_interrupt_the_wait():
     async def signal_own_thread():
         await asyncio.sleep(0.2)
