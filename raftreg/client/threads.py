@@ -2,6 +2,7 @@
 
 import asyncio
 import importlib
+import logging
 import os
 import signal
 import sys
@@ -12,6 +13,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final, TypeVar
 
 from raftreg.clock import SystemClock
+
+log = logging.getLogger("raftreg.client")
 
 T = TypeVar("T")
 
@@ -67,7 +70,13 @@ def wait_for_exit(native_id: int | None, timeout_s: float) -> None:
         return
     clock = SystemClock()
     deadline = clock.now() + timeout_s
-    while os.path.exists(f"/proc/self/task/{native_id}") and clock.now() < deadline:
+    while os.path.exists(f"/proc/self/task/{native_id}"):
+        if clock.now() >= deadline:
+            log.warning(
+                "A thread of the client, such as a callback, still runs while uWSGI forks. The new worker may hang. "
+                "Set uWSGI's option `lazy-apps` or `py-call-uwsgi-fork-hooks`."
+            )
+            return
         threading.Event().wait(_EXIT_POLL_S)
 
 

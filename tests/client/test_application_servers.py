@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 
 from raftreg.client import Client
+from raftreg.client.threads import wait_for_exit
 from tests.client.following import Consumer, eventually
 from tests.client.test_registration import free_port
 
@@ -281,3 +282,9 @@ def test_plugin_warns_if_uwsgis_master_cannot_send_heartbeats(node, registry, tm
     with running(command, tmp_path, node, SERVICE=service, PORT=str(port)):
         eventually(lambda: registry.lookup(service).all)
     assert "Remove uWSGI's options `cheap` and `idle`" in capfd.readouterr().err
+
+
+@needs_uwsgi
+def test_a_thread_that_outlasts_the_wait_before_a_fork_causes_a_warning(node, caplog):
+    wait_for_exit(node._thread.native_id, 0.01)
+    assert "The new worker may hang" in caplog.text
