@@ -9,9 +9,9 @@ from typing import Any, Final, NamedTuple
 
 from raftreg.client.blocking_queries import responses
 from raftreg.client.failover import RegistryRequest, Reply
+from raftreg.client.greenlets import is_patched_by_gevent
 from raftreg.client.records import plain_text
 from raftreg.client.supervision import ClusterReplaced, ClusterTracker, WatchState
-from raftreg.client.threads import is_patched_by_gevent
 from raftreg.client.transport import Requests
 from raftreg.client.watch import WatchSupervisor
 from raftreg.errors import Denied, Refused

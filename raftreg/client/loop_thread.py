@@ -9,24 +9,26 @@ import atexit
 import importlib
 import logging
 import os
-import selectors
 import sys
 import threading
 from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import Future
-from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar
 
 # Its fork hooks must be registered first, or the loop's new thread would inherit the signals that they block.
 import raftreg.client.shutdown  # noqa: F401
 import raftreg.client.uwsgi_hooks as uwsgi_hooks
-from raftreg.client.threads import (
-    DaemonExecutor,
+from raftreg.client.greenlets import (
+    GeventAwareLoop,
     GreenletWaiter,
     HiddenLoop,
+    check_gevent_patches,
+    is_patched_by_gevent,
+)
+from raftreg.client.threads import (
+    DaemonExecutor,
     ThreadWaiter,
     block_sigterm,
-    is_patched_by_gevent,
     wait_for_exit,
     wait_for_started_threads,
 )
@@ -66,7 +68,7 @@ class _BlockingCall(Generic[T]):
 
     def _finish(self, task: asyncio.Task[T]) -> None:
         self._task = None
-        # `_run_until_stopped` has passed these two to the main greenlet. If the caller raised them too, gevent would
+        # `run_in_greenlet` has passed these two to the main greenlet. If the caller raised them too, gevent would
         # pass them on again, and interrupt the application's cleanup.
         if task.cancelled() or isinstance(task.exception(), KeyboardInterrupt | SystemExit):
             self._outcome.cancel()
@@ -84,20 +86,8 @@ class LoopThread:
     _is_finalizing = staticmethod(sys.is_finalizing)
 
     def __init__(self) -> None:
-        if is_patched_by_gevent("selectors") and not is_patched_by_gevent("threading"):
-            # gevent ties selectors and sockets to one real thread, and leaks descriptors for each thread that ends.
-            raise RuntimeError(
-                "The synchronous client needs gevent to patch threads too. "
-                "Call `monkey.patch_all()` without `thread=False`."
-            )
-        if is_patched_by_gevent("threading") and not is_patched_by_gevent("selectors"):
-            # The loop would be a greenlet whose selector blocks all others.
-            raise RuntimeError(
-                "The synchronous client needs gevent to patch selectors too. "
-                "Call `monkey.patch_all()` without `select=False`."
-            )
-        self._selector = selectors.DefaultSelector()
-        self._loop = asyncio.SelectorEventLoop(self._selector)
+        check_gevent_patches()
+        self._loop = GeventAwareLoop()
         self._executor = DaemonExecutor()
         self._loop.set_default_executor(self._executor)
         self._closing: set[Callable[[], Coroutine[Any, Any, None]]] = set()
@@ -134,47 +124,11 @@ class LoopThread:
 
     def _run_loop(self) -> None:
         block_sigterm()
-        if self.is_greenlet:
-            self._update_selector()
         with self._hidden_loop:
-            self._run_until_stopped()
-
-    def _run_until_stopped(self) -> None:
-        forwarded: BaseException | None = None
-        while True:
-            try:
+            if self.is_greenlet:
+                self._loop.run_in_greenlet()
+            else:
                 self._loop.run_forever()
-                return
-            except BaseException as error:
-                if not self.is_greenlet:
-                    raise
-                gevent = sys.modules["gevent"]
-                if isinstance(error, gevent.GreenletExit):
-                    raise
-                if isinstance(error, gevent.Timeout):
-                    continue  # An earlier `select` was interrupted before it could cancel its timeout.
-                if error is forwarded:
-                    continue  # Each task that awaits the interrupted one raises the exception again.
-                forwarded = error
-                # A signal handler raises in whichever greenlet is running. The exception is meant for the main
-                # greenlet, which still needs this loop to leave its blocks.
-                gevent.kill(gevent.get_hub().parent, error)
-                self._replace_selector()  # An interrupted `select` can leave gevent's selector inconsistent.
-
-    def _update_selector(self) -> None:
-        """Replace a selector from before gevent's patches, which would block all greenlets of its thread."""
-        if type(self._selector) is not selectors.DefaultSelector:
-            self._replace_selector()
-
-    def _replace_selector(self) -> None:
-        previous = self._selector
-        selector = selectors.DefaultSelector()
-        for key in previous.get_map().values():
-            with suppress(ValueError):  # An interrupted `connect` closes its socket without unregistering it.
-                selector.register(key.fileobj, key.events, key.data)
-        self._selector = selector
-        self._loop._selector = selector  # type: ignore[attr-defined]  # asyncio has no public API for this
-        previous.close()
 
     def stop(self) -> None:
         """Pause the loop and join its threads. Pending tasks resume after `start`."""
@@ -202,7 +156,8 @@ class LoopThread:
         if is_patched_by_gevent("threading"):
             # The waiter comes first, because two threads that each create gevent's first hub can deadlock.
             call = _BlockingCall(coroutine, GreenletWaiter())
-            self.call_soon(self._update_selector)  # in case gevent came too late for `_subscribe_to_gevent`
+            # gevent may have been imported too late for `_subscribe_to_gevent`.
+            self.call_soon(self._loop.update_selector)
         else:
             call = _BlockingCall(coroutine, ThreadWaiter())
         try:
@@ -236,10 +191,7 @@ class LoopThread:
             never_set = threading.Event()
             self.call_soon(never_set.wait)
         devnull = os.open(os.devnull, os.O_RDWR)
-        descriptors = [key.fd for key in self._selector.get_map().values()]
-        if hasattr(self._selector, "fileno"):  # epoll and kqueue have a descriptor of their own
-            descriptors.append(self._selector.fileno())
-        for descriptor in descriptors:
+        for descriptor in self._loop.descriptors():
             os.dup2(devnull, descriptor, inheritable=False)
         os.close(devnull)
         for task in asyncio.all_tasks(self._loop):

@@ -3,10 +3,12 @@
 import http.client
 import json
 from collections.abc import Iterator
+from functools import partial
 
 import pytest
 
 from raftreg.testing import ThrowAwayCluster
+from tests.client.scripts import run_script
 from tests.dev_node import DevNode
 
 
@@ -69,6 +71,12 @@ def node() -> Iterator[Registrar]:
     """The node. Tests share it, so each uses names of its own."""
     with Registrar() as started:
         yield started
+
+
+@pytest.fixture
+def run(node):
+    """Return `run_script` for the shared node."""
+    return partial(run_script, node)
 
 
 @pytest.fixture

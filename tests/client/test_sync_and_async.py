@@ -26,7 +26,7 @@ from raftreg.client.sync import KeyValues
 from raftreg.client.sync_http import Fetched
 from tests.client.following import Pool
 from tests.client.listening import Program
-from tests.client.test_process_models import IGNORE_FORK_WARNING
+from tests.client.scripts import IGNORE_FORK_WARNING
 
 pytestmark = pytest.mark.quick
 

@@ -11,6 +11,7 @@ from typing import Any, TypeVar, Unpack
 
 import raftreg.client.uwsgi_hooks as uwsgi_hooks
 from raftreg.client.blocks import entered_on_loop
+from raftreg.client.greenlets import is_patched_by_gevent
 from raftreg.client.loop_thread import shared_loop_thread
 from raftreg.client.plugins.instance_ids import declare
 from raftreg.client.plugins.watchdog import Watchdog
@@ -19,7 +20,6 @@ from raftreg.client.readiness import check_synchronous
 from raftreg.client.registration import InstanceSpec
 from raftreg.client.shutdown import stopping
 from raftreg.client.sync import Client
-from raftreg.client.threads import is_patched_by_gevent
 
 __all__ = ["registered"]
 
