@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from types import TracebackType
 from typing import NamedTuple
 
-from raftreg.client.discovery import Lookups
+from raftreg.client.discovery import Lookups, check_tag
 from raftreg.client.identity import MeshIdentity
 from raftreg.client.load_balancing import Calls, Picker, choose_instance, consistent_hash, healthy_with_tag
 from raftreg.client.records import Instances, ServiceInstance
@@ -37,8 +37,7 @@ class Balancer:
         by: object = self.by
         if not callable(by) or by is consistent_hash:
             raise TypeError(f"by must be a policy such as round_robin or consistent_hash(key), not {by!r}")
-        if not isinstance(self.tag, str | None):
-            raise TypeError(f"tag must be a string, not {self.tag!r}")
+        check_tag(self.tag)
         if not isinstance(self.prefer, Mapping):
             raise TypeError(f"prefer must map metadata keys to values, not {self.prefer!r}")
 

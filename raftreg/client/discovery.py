@@ -120,6 +120,7 @@ class Lookups:
 
     async def find(self, name: str, tag: str | None, max_age: float | None) -> Instances:
         """Implement `AsyncClient.lookup`. A cached result is returned without moving to the event loop."""
+        check_tag(tag)
         watched = await self._load(name)
         if max_age is not None and watched.watch.state.age > max_age:
             await on_loop()
@@ -154,6 +155,7 @@ class Lookups:
 
     async def watch(self, name: str, tag: str | None) -> AsyncGenerator[Instances]:
         """Implement `AsyncClient.watch`."""
+        check_tag(tag)
         watched = await self._load(name)
         async with aclosing(watched.watch.values(partial(watched.result, tag), _are_same)) as results:
             async for result in results:
@@ -163,6 +165,7 @@ class Lookups:
         self, name: str, tag: str | None, callback: Callable[[Instances], object]
     ) -> ChangeSubscription:
         """Implement `AsyncClient.on_change`."""
+        check_tag(tag)
         watched = await self._load(name)
         return watched.watch.subscribe(partial(watched.result, tag), _are_same, callback)
 
@@ -225,6 +228,12 @@ class Lookups:
         elif state.failure is not None:
             outdated = Try("the result", f"is {state.age:.1f} s old. {state.failure}")
             raise Unavailable(state.subject, self._timeout_s, (outdated,))
+
+
+def check_tag(tag: object) -> None:
+    """Raise TypeError for a value such as a list, which would match no instance."""
+    if tag is not None and not isinstance(tag, str):
+        raise TypeError(f"tag must be a string, not {tag!r}")
 
 
 def _are_same(first: Instances, second: Instances) -> bool:

@@ -168,3 +168,13 @@ async def test_pick_names_an_invalid_option_before_it_sends_a_request(name, valu
         await AsyncClient("127.0.0.1:1").pick("web", **{name: value})
     with pytest.raises(TypeError, match=f"^{name} must"):
         AsyncClient("127.0.0.1:1").using("web", **{name: value})
+
+
+def test_a_list_of_tags_is_not_taken_for_a_tag_that_no_instance_has(node):
+    with Client(node.address) as registry:
+        with pytest.raises(TypeError, match="tag must be a string"):
+            registry.lookup("web", tag=["v2"])
+        with pytest.raises(TypeError, match="tag must be a string"):
+            next(registry.watch("web", tag=["v2"]))
+        with pytest.raises(TypeError, match="tag must be a string"):
+            registry.on_change("web", print, tag=["v2"])
