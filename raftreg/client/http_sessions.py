@@ -170,6 +170,8 @@ def _keep_redirect_in_service(
         return
     try:
         target = URL(response.headers.get("Location", ""), encoded=True)
+        if target.host and not target.scheme:  # as in //order/path
+            target = target.with_scheme(request.url.scheme)
         # Frameworks build a redirect from the Host header, which the caller may have set.
         own_urls = request.url, URL(f"{request.url.scheme}://{request.headers['Host']}", encoded=True)
         names_instance = (target.host, target.port) in [(url.host, url.port) for url in own_urls]

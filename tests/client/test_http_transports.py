@@ -619,10 +619,11 @@ def test_a_retry_returns_to_the_only_reachable_instance(service, library):
     assert (200, "GET /") == service.caller(library, by=first).send("GET", "/")
 
 
-def test_a_redirect_to_the_name_of_the_service_keeps_its_credentials(service, node):
+@pytest.mark.parametrize("scheme", ["http:", ""])
+def test_a_redirect_to_the_name_of_the_service_keeps_its_credentials(service, node, scheme):
     async def knows_its_name(request):
         if request.path == "/orders":
-            raise web.HTTPSeeOther(f"http://{service.name}/orders/7")
+            raise web.HTTPSeeOther(f"{scheme}//{service.name}/orders/7")
         return web.Response(text=request.headers.get("Authorization", "anonymous"))
 
     service.add(knows_its_name)
