@@ -1,5 +1,6 @@
-"""A gRPC channel does not start a call on an instance that it cannot connect to."""
+"""A gRPC channel avoids an instance that it cannot connect to, or whose calls fail."""
 
+import asyncio
 import socket
 from contextlib import ExitStack, asynccontextmanager
 
@@ -10,10 +11,12 @@ from raftreg.client import AsyncClient, plugins
 
 
 @asynccontextmanager
-async def greeter(name, port=0):
+async def greeter(name, port=0, *, delay_s=0, status=grpc.StatusCode.OK):
     """Yield the port of a server that responds with its name."""
 
     async def greet(request, context):
+        await asyncio.sleep(delay_s)
+        context.set_code(status)
         return name
 
     server = grpc.aio.server()
@@ -94,3 +97,36 @@ async def test_the_only_instance_is_called_as_soon_as_it_is_healthy_again(node):
             node.put(f"/v1/agent/check/pass/service:{service}-{port}")
             await registry.lookup(service, max_age=0)
             assert b"back" == await greet(b"", timeout=5)
+
+
+@pytest.mark.parametrize(
+    ("fault", "deadline_s", "cancel_s", "failures"),
+    [
+        ({"delay_s": 60}, 0.6, None, 5),
+        ({"delay_s": 60}, None, 0.6, 5),
+        ({"status": grpc.StatusCode.INTERNAL}, 5, None, 5),
+        ({"status": grpc.StatusCode.NOT_FOUND}, 5, None, 8),
+    ],
+    ids=["deadline", "cancellation", "server error", "caller's error"],
+)
+async def test_an_instance_is_ejected_after_five_failures_of_its_own(
+    node, fault, deadline_s, cancel_s, failures
+):
+    async with (
+        greeter(b"faulty", **fault) as faulty_port,
+        greeter(b"good") as good_port,
+        AsyncClient(node.address) as registry,
+    ):
+        service = f"greeter-{faulty_port}"
+        node.register(service, faulty_port, Meta={"zone": "a"})
+        node.register(service, good_port)
+        failed = 0
+        async with plugins.grpc.channel(service, prefer={"zone": "a"}, registry=registry) as channel:
+            await channel.channel_ready()
+            for _ in range(8):
+                try:
+                    async with asyncio.timeout(cancel_s):
+                        await channel.unary_unary("/shop.Greeter/Greet")(b"", timeout=deadline_s)
+                except (grpc.aio.AioRpcError, TimeoutError):
+                    failed += 1
+    assert failures == failed

@@ -8,14 +8,14 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import grpc.aio
 
 from raftreg.client.calls import Balancer
 from raftreg.client.client import AsyncClient
 from raftreg.client.errors import NoInstance, Unavailable
-from raftreg.client.load_balancing import Picker, healthy_with_tag, round_robin
+from raftreg.client.load_balancing import Calls, Picker, healthy_with_tag, round_robin
 from raftreg.client.records import Instances, ServiceInstance
 from raftreg.errors import RaftregError
 
@@ -30,8 +30,18 @@ _POLL_S: Final = 0.05
 _RECONNECT_OPTIONS: Final = (("grpc.max_reconnect_backoff_ms", 2000), ("grpc.use_local_subchannel_pool", 1))
 _STATE: Final = grpc.ChannelConnectivity
 
-# Selects a channel's method for one type of call, such as `unary_stream`.
-_CallType = Callable[[Any], Any]
+# The statuses that correspond to HTTP's 5xx. Any other error, such as NOT_FOUND, is a working instance's response.
+_SERVER_ERRORS: Final = (
+    grpc.StatusCode.UNKNOWN,
+    grpc.StatusCode.DEADLINE_EXCEEDED,
+    grpc.StatusCode.UNIMPLEMENTED,
+    grpc.StatusCode.INTERNAL,
+    grpc.StatusCode.UNAVAILABLE,
+    grpc.StatusCode.DATA_LOSS,
+)
+
+# The name of a channel's method for one type of call.
+_CallType = Literal["unary_unary", "unary_stream", "stream_unary", "stream_stream"]
 
 
 def channel(
@@ -72,6 +82,7 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         self._channels: dict[str, Any] = {}  # by host:port
         self._connect_deadlines: dict[str, float] = {}  # by host:port
         self._closing: set[asyncio.Task[None]] = set()
+        self._recording: set[asyncio.Task[None]] = set()
         # The serializer and deserializer of each method, which grpcio does not pass to interceptors.
         self._codecs: dict[str, tuple[Any, Any]] = {}
         interceptors = [
@@ -141,25 +152,51 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         deadline = None if details.timeout is None else loop.time() + details.timeout
         try:
             async with asyncio.timeout_at(deadline):
-                chosen = await self._find(wait_for_ready=bool(details.wait_for_ready))
+                instance = await self._find(wait_for_ready=bool(details.wait_for_ready))
         except TimeoutError:
             text = f'Deadline Exceeded while waiting for an instance of "{self._service}"'
             raise _rpc_error(grpc.StatusCode.DEADLINE_EXCEEDED, text) from None
         except RaftregError as error:
             raise _rpc_error(grpc.StatusCode.UNAVAILABLE, str(error)) from error
         serializer, deserializer = self._codecs[method]
-        create = call_type(chosen)
+        create = getattr(self._channel(str(instance)), call_type)
         start_call = create(method, serializer, deserializer)
-        return start_call(
+        call = start_call(
             request,
             timeout=None if deadline is None else max(0.0, deadline - loop.time()),
             metadata=details.metadata,
             credentials=details.credentials,
             wait_for_ready=details.wait_for_ready,
         )
+        if call_type == "unary_unary":  # A stream may last for hours, and end with a deadline as planned.
+            self._record_outcome(call, instance)
+        return call
 
-    async def _find(self, *, wait_for_ready: bool) -> Any:
-        """Return the channel for a call. With `wait_for_ready`, wait until some instance is connected.
+    @property
+    def _calls(self) -> Calls:
+        return self._registry._lookups.calls(self._service)
+
+    def _record_outcome(self, call: Any, instance: ServiceInstance) -> None:
+        """Count a call towards the instance's latency and ejection. Its status is only available by awaiting it."""
+        calls = self._calls
+        began = calls.begin(instance)
+
+        async def record() -> None:
+            status = grpc.StatusCode.CANCELLED  # if the event loop ends first
+            try:
+                status = await call.code()
+            finally:
+                if status is grpc.StatusCode.CANCELLED:
+                    calls.cancel(instance, began)
+                else:
+                    calls.end(instance, began, succeeded=status not in _SERVER_ERRORS)
+
+        task = asyncio.create_task(record())
+        self._recording.add(task)
+        task.add_done_callback(self._recording.discard)
+
+    async def _find(self, *, wait_for_ready: bool) -> ServiceInstance:
+        """Return the instance for a call. With `wait_for_ready`, wait until some instance is connected.
 
         Otherwise raises RaftregError if there is no instance, or no node to look one up.
         """
@@ -167,18 +204,19 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
             return await self._choose()
         while True:
             try:
-                chosen = await self._choose()
+                instance = await self._choose()
             except (NoInstance, Unavailable):
                 await asyncio.sleep(_POLL_S)
                 continue
+            chosen = self._channel(str(instance))
             state = chosen.get_state()
             if state is _STATE.READY:
-                return chosen
+                return instance
             with suppress(TimeoutError):
                 await asyncio.wait_for(chosen.wait_for_state_change(state), _POLL_S)
 
-    async def _choose(self) -> Any:
-        """Return the channel of an instance, preferring one that is connected, and then one that still may."""
+    async def _choose(self) -> ServiceInstance:
+        """Return an instance, preferring one that is connected, and then one that still may."""
         failed: set[str] = set()
         while True:
             found = await self._registry.lookup(self._service)
@@ -188,18 +226,17 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
             untried = [one for one in eligible if str(one) not in failed]
             if not untried:
                 slow = [one for one in eligible if not self._has_failed(str(one))]
-                return self._channel(self._pick(found, slow or eligible))
-            place = self._pick(found, untried)
-            if await self._connect(place):
-                return self._channels[place]
-            failed.add(place)
+                return self._pick(found, slow or eligible)
+            instance = self._pick(found, untried)
+            if await self._connect(str(instance)):
+                return instance
+            failed.add(str(instance))
             # Skip all known failures at once, so that each call does not go through a large zone that is down.
             failed.update(filter(self._has_failed, self._channels))
 
-    def _pick(self, found: Instances, candidates: Sequence[ServiceInstance]) -> str:
-        """Return the host and port of a candidate. Raises NoInstance if there is none."""
-        calls = self._registry._lookups.calls(self._service)
-        return str(self._balancer.choose(replace(found, healthy=tuple(candidates)), calls, ()).instance)
+    def _pick(self, found: Instances, candidates: Sequence[ServiceInstance]) -> ServiceInstance:
+        """Return one of the candidates. Raises NoInstance if there is none."""
+        return self._balancer.choose(replace(found, healthy=tuple(candidates)), self._calls, ()).instance
 
     def _channel(self, place: str) -> Any:
         if place not in self._channels:
@@ -245,22 +282,22 @@ class _Interceptor:
 
 class _UnaryUnary(_Interceptor, grpc.aio.UnaryUnaryClientInterceptor):  # type: ignore[misc]
     async def intercept_unary_unary(self, proceed: Any, details: Any, request: Any) -> Any:
-        return await self._redirect(lambda chosen: chosen.unary_unary, details, request)
+        return await self._redirect("unary_unary", details, request)
 
 
 class _UnaryStream(_Interceptor, grpc.aio.UnaryStreamClientInterceptor):  # type: ignore[misc]
     async def intercept_unary_stream(self, proceed: Any, details: Any, request: Any) -> Any:
-        return await self._redirect(lambda chosen: chosen.unary_stream, details, request)
+        return await self._redirect("unary_stream", details, request)
 
 
 class _StreamUnary(_Interceptor, grpc.aio.StreamUnaryClientInterceptor):  # type: ignore[misc]
     async def intercept_stream_unary(self, proceed: Any, details: Any, requests: Any) -> Any:
-        return await self._redirect(lambda chosen: chosen.stream_unary, details, requests)
+        return await self._redirect("stream_unary", details, requests)
 
 
 class _StreamStream(_Interceptor, grpc.aio.StreamStreamClientInterceptor):  # type: ignore[misc]
     async def intercept_stream_stream(self, proceed: Any, details: Any, requests: Any) -> Any:
-        return await self._redirect(lambda chosen: chosen.stream_stream, details, requests)
+        return await self._redirect("stream_stream", details, requests)
 
 
 def _open_insecure_channel(place: str) -> Any:
