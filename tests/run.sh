@@ -26,7 +26,7 @@ if [[ ${1:-} == --newest ]]; then
     fi
     PYTHON=$python make_venv .venv-newest dev
     .venv-newest/bin/python -m pytest "${rerun[@]}" "${parallel[@]}" -m "not slow or newest" tests/test_*.py \
-        tests/{api,checks,compat,config,consensus,dns,formats,http,model,registry,runtime,server,sim}*/
+        tests/{api,checks,compat,config,consensus,dns,formats,http,model,registry,runtime,server,sim}*/ tests/client/
     exec .venv-newest/bin/python -m pytest "${rerun[@]}" -m newest tests/e2e
 fi
 

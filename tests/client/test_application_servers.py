@@ -18,7 +18,6 @@ from pathlib import Path
 import pytest
 
 from raftreg.client import Client
-from raftreg.client.threads import wait_for_exit
 from tests.client.following import Consumer, eventually
 from tests.client.test_registration import free_port
 
@@ -284,7 +283,13 @@ def test_plugin_warns_if_uwsgis_master_cannot_send_heartbeats(node, registry, tm
     assert "Remove uWSGI's options `cheap` and `idle`" in capfd.readouterr().err
 
 
-@needs_uwsgi
-def test_a_thread_that_outlasts_the_wait_before_a_fork_causes_a_warning(node, caplog):
-    wait_for_exit(node._thread.native_id, 0.01)
-    assert "The new worker may hang" in caplog.text
+@pytest.mark.parametrize("name", ["gunicorn-preload", pytest.param("uwsgi", marks=needs_uwsgi)])
+def test_workers_repeat_a_callback_that_was_running_at_their_fork(name, node, registry, tmp_path, capfd):
+    port = free_port()
+    service = f"callback-{name}"
+    command = SERVERS[name].replace("django_shop", "slow_callback_shop").format(port=port)
+    registry.kv.put(f"{service}/limit", "1")
+    with running(command, tmp_path, node, SERVICE=service):
+        assert 2 == len(workers_that_see(1, port, 2))
+    if name == "uwsgi":
+        assert "The new worker may hang" in capfd.readouterr().err

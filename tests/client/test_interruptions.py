@@ -247,6 +247,29 @@ async def test_a_block_is_cancelled_again_if_the_first_cancellation_is_swallowed
     assert 0 == asyncio.current_task().cancelling()
 
 
+async def test_a_shielded_cleanup_outlasts_the_repeated_cancellation(node, monkeypatch):
+    async def clean_up():
+        await block_has_ended.wait()
+        finished.set()
+
+    async def work(registry):
+        async with registry.lock("lock/shielded") as lock:
+            try:
+                await registry.kv.delete(lock.key)
+                await asyncio.sleep(60)
+            finally:
+                await asyncio.shield(clean_up())
+
+    block_has_ended = asyncio.Event()
+    finished = asyncio.Event()
+    monkeypatch.setattr("raftreg.client.lock_cancellation._CANCEL_AGAIN_S", 0.02)
+    async with AsyncClient(node.address) as registry, asyncio.timeout(30):
+        with pytest.raises(LockLost):
+            await work(registry)
+        block_has_ended.set()
+        await finished.wait()
+
+
 async def test_a_block_that_withdraws_the_cancellation_may_finish(node, monkeypatch):
     async def work(registry):
         async with registry.lock("lock/withdrawn") as lock:
