@@ -72,6 +72,10 @@ class CachedWatch:
         """Keep the data current. Pass this to `WatchSupervisor.start`."""
         # After a fork, the previous lock may be held by a task that never continues.
         self._updating = asyncio.Lock()
+        for subscription in list(self._subscriptions):
+            # The parent process may have forked before the callback had handled the current value.
+            if subscription._is_inherited:
+                subscription._notify()
         latest_when_sent = self._latest
         # Each iteration sends a query. `refresh` may accept a newer response while that query is in flight.
         async for reply in responses(self._requests, self._rows.request, self.state):
@@ -186,16 +190,13 @@ class CachedWatch:
 
     async def _apply_rows(self) -> None:
         rows = self._rows.rows
-        has_changed = rows is not self._applied
-        if has_changed:
+        if rows is not self._applied:
             with self._reporting_if_stuck(
                 "The model's validation does not return. Make sure that it cannot block."
             ):
                 await self._apply(rows)
             self._applied = rows
-        for subscription in list(self._subscriptions):
-            # The parent process may have forked before the callback had handled the current value.
-            if has_changed or subscription._is_inherited:
+            for subscription in list(self._subscriptions):
                 subscription._notify()
 
     async def _assume_stored(self) -> bool:

@@ -27,7 +27,9 @@ from raftreg.client.greenlets import (
 )
 from raftreg.client.threads import (
     DaemonExecutor,
+    ThreadGroup,
     ThreadWaiter,
+    application_threads,
     block_sigterm,
     wait_for_exit,
     wait_for_started_threads,
@@ -39,6 +41,8 @@ T = TypeVar("T")
 
 # How long a fork waits for a DNS lookup, file I/O or a validator, which may itself be waiting for the paused loop.
 _JOIN_S: Final = 1.0
+# How long it waits before that for callbacks and `ready`, which may import modules or connect to a database.
+_APPLICATION_JOIN_S: Final = 5.0
 
 
 class _BlockingCall(Generic[T]):
@@ -88,8 +92,8 @@ class LoopThread:
     def __init__(self) -> None:
         check_gevent_patches()
         self._loop = GeventAwareLoop()
-        self._executor = DaemonExecutor()
-        self._loop.set_default_executor(self._executor)
+        self._executor_threads = ThreadGroup()
+        self._loop.set_default_executor(DaemonExecutor(self._executor_threads))
         self._closing: set[Callable[[], Coroutine[Any, Any, None]]] = set()
         self.pid = os.getpid()
         self.start()
@@ -134,7 +138,7 @@ class LoopThread:
         """Pause the loop and join its threads. Pending tasks resume after `start`."""
         self.call_soon(self._loop.stop)
         self._thread.join()
-        self._executor.join(_JOIN_S)
+        self._executor_threads.join(_JOIN_S)
 
     def call_soon(self, function: Callable[[], object]) -> None:
         """Call a function on the loop, before any coroutine that is submitted later."""
@@ -257,6 +261,27 @@ def is_on_shared_loop() -> bool:
 
 
 def _before_fork() -> None:
+    """Let callbacks and `ready` return, and pause the loop. A lock that they hold would never be free in the child."""
+    process = _this_process()
+    if process.loop_thread is None or is_patched_by_gevent("threading"):
+        _pause_loop()  # Greenlets continue in the child, and release their locks there.
+        return
+    try:
+        _wait_for_application(_APPLICATION_JOIN_S)  # before the pause, because they may need the loop
+    finally:
+        _pause_loop()  # Python forks even if a signal has interrupted this hook.
+    _wait_for_application(_JOIN_S)  # for one that the loop has started meanwhile
+
+
+def _wait_for_application(timeout_s: float) -> None:
+    if not application_threads.join(timeout_s):
+        log.warning(
+            "A callback or `ready` still runs while this process forks. If it holds a lock or imports a module, the "
+            "child may hang. Let it return sooner, or load the application in each worker."
+        )
+
+
+def _pause_loop() -> None:
     """Pause the loop. The lock stays held until `_after_in_parent`, so that no thread starts a loop meanwhile.
 
     A greenlet is not paused. Waiting for it would let other greenlets fork inside this hook, and Python would ignore
@@ -279,7 +304,6 @@ def _before_uwsgi_fork() -> None:
     if uwsgi_hooks.is_worker() or process.fork_depth or process.loop_thread is None:
         _before_fork()  # This fork comes from Python, or the client has no threads.
         return
-    wait_for_started_threads(_JOIN_S)  # before the pause, because a callback may need the loop
     _before_fork()
     wait_for_started_threads(_JOIN_S)
     wait_for_exit(process.loop_thread.native_id, _JOIN_S)
@@ -300,6 +324,7 @@ def _after_in_parent() -> None:
 
 
 def _after_in_child() -> None:
+    application_threads.forget()
     while _processes:
         _, ancestor = _processes.popitem()
         _abandoned.append(ancestor)
@@ -324,7 +349,7 @@ def _pause_while_gevent_patches(event: object) -> None:
         # In a forked child, the short-lived thread that resumes callbacks could otherwise come to own the greenlet.
         if not is_patched_by_gevent("selectors"):
             shared_loop_thread()
-        _before_fork()
+        _pause_loop()
     elif isinstance(event, events.GeventDidPatchAllEvent):
         _after_in_parent()
 

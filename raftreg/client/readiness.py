@@ -6,7 +6,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 
-from raftreg.client.threads import DaemonExecutor
+from raftreg.client.threads import DaemonExecutor, application_threads
 
 log = logging.getLogger("raftreg.client")
 
@@ -70,7 +70,7 @@ class Readiness:
     async def _call(self, ready: ReadyFunction) -> bool:
         if inspect.iscoroutinefunction(ready):
             return bool(await ready())
-        self._thread_call = DaemonExecutor().submit(_call_in_thread, ready)
+        self._thread_call = DaemonExecutor(application_threads).submit(_call_in_thread, ready)
         result = await asyncio.wrap_future(self._thread_call)
         return bool(await result if inspect.isawaitable(result) else result)
 

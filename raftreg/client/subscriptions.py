@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any, Final, Self
 
 from raftreg.client.supervision import log_recovery
-from raftreg.client.threads import start_thread
+from raftreg.client.threads import application_threads
 from raftreg.clock import Clock
 
 log = logging.getLogger("raftreg.client")
@@ -47,6 +47,7 @@ class ChangeSubscription:
         self._on_close = on_close
         self._is_closed = False
         self._has_news = False
+        self._was_repeated = False  # whether this process or an ancestor has repeated a call after a fork
         self._reset_for_process()
 
     def __enter__(self) -> Self:
@@ -73,13 +74,15 @@ class ChangeSubscription:
         self._called_at = 0.0  # when the latest call began
         self._is_stuck = False  # whether that was reported
 
-    def _was_cut_off_by_fork(self) -> bool:
-        """Return whether the parent was in the middle of a call, which this child must therefore repeat.
-
-        A callback that has forked continues as the child's main thread. Repeating it, here or in a grandchild, would
-        fork without end.
-        """
-        return self._pid == os.getppid() and self._calling_thread not in (None, threading.main_thread())
+    def _resume_after_fork(self) -> None:
+        """Drop the parent's thread, and arrange to repeat a call that the fork has cut off."""
+        # A callback that has forked continues as the child's main thread.
+        was_cut_off = self._calling_thread not in (None, threading.main_thread())
+        # Only one generation repeats it, because a callback that makes another thread fork would do so without end.
+        if was_cut_off and not self._was_repeated:
+            self._was_repeated = True
+            self._delivered = None
+        self._reset_for_process()
 
     def _warn_if_stuck(self, limit_s: float) -> None:
         """Warn once if a change is waiting for a call that has been running for `limit_s`."""
@@ -94,9 +97,7 @@ class ChangeSubscription:
     def _notify(self) -> None:
         """Make sure that the callback gets the current value."""
         if self._is_inherited:
-            if self._was_cut_off_by_fork():
-                self._delivered = None
-            self._reset_for_process()  # A fork copies no threads.
+            self._resume_after_fork()
         with self._lock:
             self._has_news = True
             if self._has_thread:
@@ -105,9 +106,7 @@ class ChangeSubscription:
             self._called_at = self._clock.now()
         # Under gevent, `_deliver` runs at once in this thread, and would wait forever for an unpatched lock.
         try:
-            start_thread(
-                threading.Thread(target=self._deliver, name=f"raftreg: {self._subject}", daemon=True)
-            )
+            application_threads.start(self._deliver, f"raftreg: {self._subject}")
         except BaseException:
             self._has_thread = False
             raise

@@ -4,6 +4,7 @@ import _thread
 import asyncio
 import os
 import sys
+import threading
 import weakref
 from typing import Final
 
@@ -11,9 +12,13 @@ import raftreg.client.uwsgi_hooks as uwsgi_hooks
 from raftreg.client.client import AsyncClient
 from raftreg.client.loop_thread import LoopThread, shared_loop_thread
 from raftreg.client.subscriptions import ChangeSubscription
+from raftreg.client.threads import block_sigterm, sigterm_unblocked
 
 _CATCH_UP_S: Final = 1.0  # how long the first use after a fork waits for current data
 _POLL_S: Final = 0.005
+# A child first sets itself up as if it had no other thread. Celery's close all descriptors, or replace the locks of
+# `logging`. So unless the child calls the client earlier, its callbacks resume only after this time.
+_CHILD_SETUP_S: Final = 1.0
 
 
 class ClientHandle:
@@ -36,14 +41,18 @@ class ClientHandle:
         loop_thread = shared_loop_thread()
         if self._loop_thread is not loop_thread:
             was_forked = self._loop_thread is not None
-            # `close` would print a traceback for each daemon thread that still waits for a lock.
-            loop_thread.at_exit(self._client._disconnect)
-            # This is queued before the next line lets other threads queue their calls.
-            loop_thread.call_soon(self._client._requests.follow_loop)
-            self._loop_thread = loop_thread
+            self.move_to(loop_thread)
             if was_forked and not loop_thread.is_current:
                 loop_thread.run(self._catch_up())
         return self._client
+
+    def move_to(self, loop_thread: LoopThread) -> None:
+        """Let this loop run the client's watches, without waiting for them. Idempotent."""
+        # `close` would print a traceback for each daemon thread that still waits for a lock.
+        loop_thread.at_exit(self._client._disconnect)
+        # This is queued before the next line lets other threads queue their calls.
+        loop_thread.call_soon(self._client._requests.follow_loop)
+        self._loop_thread = loop_thread
 
     def close(self) -> None:
         """Stop all watches and close the connections."""
@@ -84,18 +93,19 @@ _subscribed: dict[ChangeSubscription, ClientHandle] = {}
 
 def _resume_subscriptions() -> None:
     """Restart the clients with callbacks after a fork, since the child may never call them."""
-    for handle in set(_subscribed.values()):
-        # `Thread.start` waits, which under gevent would run other greenlets in the middle of the fork.
-        _thread.start_new_thread(_resume, (handle,))
+    if _subscribed:
+        # `Thread.start` waits, which under gevent would run other greenlets in the middle of the fork. The lock is
+        # created here, so that it suits the kind of thread even if gevent patches next.
+        _thread.start_new_thread(_resume_later, (threading.Lock(),))
 
 
-def _resume(handle: ClientHandle) -> None:
-    try:
-        handle.client()
-    except RuntimeError:
-        # A new Celery worker replaces the locks of `logging` once. If asyncio is logging the creation of the loop
-        # at that moment, it cannot release its lock.
-        handle.client()
+def _resume_later(timer: "threading.Lock") -> None:
+    block_sigterm()
+    with timer:
+        timer.acquire(timeout=_CHILD_SETUP_S)  # Nothing releases it, so this sleeps.
+    with sigterm_unblocked():
+        for handle in set(_subscribed.values()):
+            handle.move_to(shared_loop_thread())
 
 
 os.register_at_fork(after_in_child=_resume_subscriptions)

@@ -5,9 +5,11 @@ import os
 import signal
 import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager
 from typing import Any, Final, TypeVar
+from weakref import WeakSet
 
 from raftreg.client.greenlets import is_in_greenlet
 from raftreg.clock import SystemClock
@@ -20,7 +22,7 @@ _EXIT_POLL_S: Final = 0.001
 # A signal that arrives just before a wait, or in another thread, is handled only when the wait ends.
 SIGNAL_CHECK_S: Final = 1.0
 
-# The native IDs of the latest threads from `start_thread`. `threading` forgets a thread before it has exited.
+# The native IDs of the latest threads of all groups. `threading` forgets a thread before it has exited.
 _started: deque[int | None] = deque(maxlen=100)
 
 
@@ -42,20 +44,55 @@ def block_sigterm() -> None:
         _signal_mask.is_changed = signal.SIGTERM not in already_blocked
 
 
-def start_thread(thread: threading.Thread) -> None:
-    """Start a thread without the effect of `block_sigterm`, which the application's subprocesses would inherit."""
+@contextmanager
+def sigterm_unblocked() -> Iterator[None]:
+    """Suspend `block_sigterm`. A new thread would inherit it, and pass it on to the application's subprocesses."""
     if _signal_mask.is_changed:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
     try:
-        thread.start()
+        yield
     finally:
         if _signal_mask.is_changed:
             signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
-    _started.append(thread.native_id)
+
+
+class ThreadGroup:
+    """Daemon threads for which a fork waits."""
+
+    def __init__(self) -> None:
+        self._threads: WeakSet[threading.Thread] = WeakSet()
+
+    def start(self, function: Callable[[], object], name: str) -> None:
+        thread = threading.Thread(target=function, name=name, daemon=True)
+        with sigterm_unblocked():
+            thread.start()
+        self._threads.add(thread)
+        _started.append(thread.native_id)
+
+    def join(self, timeout_s: float) -> bool:
+        """Return whether all other threads have ended in time. One that is stuck delays only one call."""
+        clock = SystemClock()
+        deadline = clock.now() + timeout_s
+        have_ended = True
+        while True:
+            try:
+                thread = self._threads.pop()  # Unlike iteration, this is safe while threads are added.
+            except KeyError:
+                return have_ended
+            if thread is not threading.current_thread():
+                thread.join(max(0.0, deadline - clock.now()))
+                have_ended = have_ended and not thread.is_alive()
+
+    def forget(self) -> None:
+        """In a forked child, drop the parent's threads."""
+        self._threads.clear()
+
+
+application_threads: Final = ThreadGroup()  # They run the application's callbacks and `ready` functions.
 
 
 def wait_for_started_threads(timeout_s: float) -> None:
-    """Wait up to `timeout_s` for each thread from `start_thread`. One that is stuck delays only one call."""
+    """Wait up to `timeout_s` for each thread of all groups. One that is stuck delays only one call."""
     native_ids = [_started.popleft() for _ in range(len(_started))]
     for native_id in native_ids:
         wait_for_exit(native_id, timeout_s)
@@ -71,7 +108,7 @@ def wait_for_exit(native_id: int | None, timeout_s: float) -> None:
         if clock.now() >= deadline:
             log.warning(
                 "A thread of the client, such as a callback, still runs while uWSGI forks. The new worker may hang. "
-                "Set uWSGI's option `lazy-apps` or `py-call-uwsgi-fork-hooks`."
+                "Set uWSGI's option `lazy-apps`."
             )
             return
         threading.Event().wait(_EXIT_POLL_S)
@@ -95,9 +132,9 @@ class ThreadWaiter:
 class DaemonExecutor(ThreadPoolExecutor):
     """Runs each call in a daemon thread. The base class, which asyncio requires, stops with the main thread."""
 
-    def __init__(self) -> None:
+    def __init__(self, group: ThreadGroup) -> None:
         super().__init__()
-        self._running: set[threading.Thread] = set()
+        self._group = group
 
     def submit(self, function: Callable[..., T], /, *arguments: Any, **named: Any) -> Future[T]:
         future: Future[T] = Future()
@@ -108,18 +145,9 @@ class DaemonExecutor(ThreadPoolExecutor):
                 future.set_result(function(*arguments, **named))
             except BaseException as error:
                 future.set_exception(error)
-            finally:
-                self._running.discard(thread)
 
-        thread = threading.Thread(target=call, name="raftreg client call", daemon=True)
-        self._running.add(thread)
         try:
-            start_thread(thread)
+            self._group.start(call, "raftreg client call")
         except RuntimeError:  # Since Python 3.12, no thread can start in an exit handler.
             call()
         return future
-
-    def join(self, timeout_s: float) -> None:
-        """Wait up to `timeout_s` for each call in progress."""
-        for thread in self._running - {threading.current_thread()}:
-            thread.join(timeout_s)

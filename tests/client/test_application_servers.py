@@ -291,5 +291,6 @@ def test_workers_repeat_a_callback_that_was_running_at_their_fork(name, node, re
     registry.kv.put(f"{service}/limit", "1")
     with running(command, tmp_path, node, SERVICE=service):
         assert 2 == len(workers_that_see(1, port, 2))
-    if name == "uwsgi":
-        assert "The new worker may hang" in capfd.readouterr().err
+    warnings = capfd.readouterr().err
+    assert "still runs while this process forks" in warnings
+    assert (name == "uwsgi") == ("Set uWSGI's option `lazy-apps`" in warnings)

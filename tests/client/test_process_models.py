@@ -450,39 +450,88 @@ def test_errors_can_be_pickled(error):
     assert vars(error) == vars(copy)
 
 
-def test_callback_continues_in_a_child_that_replaces_the_logging_lock(run):
-    """Celery does that in each new worker, while the client may be creating its event loop."""
+def test_callback_continues_in_a_child_that_closes_all_descriptors(run):
+    """Daemons do that, and so does the scheduler of `celery worker --beat`."""
     program = """
-        import logging
-        def replace_lock():
-            logging._lock = threading.RLock()
-            return logging.WARNING
         registry = Client()
         sizes = []
         registry.config(PREFIX, Pool).on_change(lambda pool: sizes.append(pool.size))
-        logger = logging.getLogger("asyncio")
-        logger.setLevel(logging.WARNING)  # This clears a cache, so the next message takes the lock.
-        logger.getEffectiveLevel = replace_lock
-        sys.unraisablehook = lambda error: None  # asyncio cannot finalize a loop whose constructor has failed.
         if os.fork() == 0:
+            time.sleep(0.1)
+            os.closerange(3, 1000)
             wait_for(lambda: 2 in sizes)
             os._exit(0)
-        del logger.getEffectiveLevel
+        time.sleep(0.3)
         registry.kv.put(KEY, "2")
         print(os.wait()[1])
     """
     assert "0" == run(program)
 
 
+@pytest.mark.parametrize("function", ["callback", "ready"])
+def test_a_child_does_not_inherit_a_mutex_that_a_function_of_the_application_holds(run, function):
+    program = f"""
+        mutex = threading.Lock()
+        def work(*values):
+            with mutex:
+                time.sleep(0.3)
+                registry.kv.get(KEY)  # This needs the loop, which the fork pauses.
+            return True
+        def block(port):
+            if {function!r} == "callback":
+                return registry.on_change("order", work)
+            return registry.registered("mutex", port=port, drain=0, ttl=3, ready=work)
+        registry = Client()
+        with socket.create_server(("127.0.0.1", 0)) as server, block(server.getsockname()[1]):
+            wait_for(mutex.locked)
+            if os.fork() == 0:
+                os._exit(mutex.locked())
+            print(os.wait()[1])
+    """
+    assert "0" == run(program)
+
+
+# Makes a fork give up on a callback at once, and hides the warning about that.
+IMPATIENT_FORK = """
+import logging, raftreg.client.loop_thread
+raftreg.client.loop_thread._APPLICATION_JOIN_S = 0
+logging.disable()
+"""
+
+
+def test_a_callback_that_makes_another_thread_fork_is_repeated_only_once(run):
+    program = """
+        generation = 0
+        def start_child():
+            global generation
+            if os.fork() == 0:
+                generation += 1
+                settings.value  # resumes the callback
+                time.sleep(2)
+                os._exit(0)
+        def callback(pool):
+            print(generation, flush=True)
+            time.sleep(0.1)
+            if generation < 3:
+                threading.Thread(target=start_child).start()
+            time.sleep(60)
+        settings = Client().config(PREFIX, Pool)
+        settings.on_change(callback)
+        time.sleep(2)
+    """
+    assert ["0", "1"] == run(program, first=IMPATIENT_FORK).split()
+
+
 @pytest.mark.parametrize(("forker", "calls"), [("main", "2"), ("callback", "1")])
 def test_a_child_repeats_a_callback_unless_that_has_forked_it(run, forker, calls):
+    """No node is reachable, so the repetition must not wait for a response."""
     program = f"""
         pids = []
         def fork_if(name):
             if name == {forker!r} and len(pids) == 1:
                 if os.fork() == 0:
                     wait_for(lambda: len(pids) >= {calls})
-                    time.sleep(0.5)
+                    time.sleep(1.5)  # Callbacks resume after 1 s.
                     print(len(pids), flush=True)
                 else:
                     os.wait()
@@ -493,10 +542,10 @@ def test_a_child_repeats_a_callback_unless_that_has_forked_it(run, forker, calls
             has_subscribed.wait()
             fork_if("callback")
         has_subscribed = threading.Event()
-        Client().config(PREFIX, Pool).on_change(callback)
+        Client("127.0.0.1:1", timeout=0.1).config(PREFIX, Pool).on_change(callback)
         has_subscribed.set()
         wait_for(lambda: pids)
         time.sleep(0.1)
         fork_if("main")
     """
-    assert calls == run(program)
+    assert calls == run(program, first=IMPATIENT_FORK)
