@@ -50,17 +50,24 @@ class Leadership:
     @property
     def token(self) -> int:
         """The fencing token. Raises LockLost unless `held` is true."""
-        return self._lock().token
+        return self.for_threads().token
 
     @property
     def session(self) -> str:
         """The ID of the session that holds the lock. Raises LockLost unless `held` is true."""
-        return self._lock().session
+        return self.for_threads().session
 
-    def _lock(self) -> Lock:
-        lock = self._own.get(self._latest)
+    def for_threads(self) -> Lock:
+        """Return the lock of this call, to pass to other threads. It stays lost if the program leads again.
+
+        Raises RuntimeError outside the function. The latest lock would let a deposed call's thread keep writing.
+        """
+        lock = self._own.get(None)
         if lock is None:
-            raise LockLost(self.key)
+            raise RuntimeError(
+                f'This thread or task belongs to no call of the leader function of "{self.key}". '
+                "Call its `lock.for_threads()` inside the function, and pass the result here."
+            )
         return lock
 
     @contextmanager

@@ -172,7 +172,7 @@ async def test_a_leader_runs_again_if_a_task_of_its_group_notices_the_loss_first
     terms = []
 
     async def write():
-        work.lock._lock()._session.stop()  # as after a pause, before the session's timer has run
+        work.lock.for_threads()._session.stop()  # as after a pause, before the session's timer has run
         await registry.kv.txn([Put("lock/group-result", "1")], lock=work.lock)
 
     async def run_jobs():
@@ -209,7 +209,7 @@ async def test_a_cancelled_leader_ends_even_if_its_last_fenced_write_fails(node,
             task.cancel()
             await asyncio.sleep(60)
         finally:
-            work.lock._lock()._session.stop()
+            work.lock.for_threads()._session.stop()
             await registry.kv.txn([Put("lock/checkpoint", "1")], lock=work.lock)
 
     @registry.leader("lock/stopping")
@@ -247,27 +247,25 @@ async def test_a_block_is_cancelled_again_if_the_first_cancellation_is_swallowed
     assert 0 == asyncio.current_task().cancelling()
 
 
-async def test_a_shielded_cleanup_outlasts_the_repeated_cancellation(node, monkeypatch):
-    async def clean_up():
-        await block_has_ended.wait()
-        finished.set()
+async def test_a_plain_thread_cannot_use_the_token_of_a_later_call_of_its_leader(node):
+    registry = AsyncClient(node.address)
+    locks = []
 
-    async def work(registry):
-        async with registry.lock("lock/shielded") as lock:
-            try:
-                await registry.kv.delete(lock.key)
-                await asyncio.sleep(60)
-            finally:
-                await asyncio.shield(clean_up())
+    def in_thread():
+        with pytest.raises(RuntimeError, match="for_threads"):
+            Client(node.address).kv.txn([Put("lock/threads-result", "1")], lock=work.lock)
+        return [lock.held for lock in locks]
 
-    block_has_ended = asyncio.Event()
-    finished = asyncio.Event()
-    monkeypatch.setattr("raftreg.client.lock_cancellation._CANCEL_AGAIN_S", 0.02)
-    async with AsyncClient(node.address) as registry, asyncio.timeout(30):
-        with pytest.raises(LockLost):
-            await work(registry)
-        block_has_ended.set()
-        await finished.wait()
+    @registry.leader("lock/threads")
+    async def work():
+        locks.append(work.lock.for_threads())
+        if len(locks) == 1:
+            await registry.kv.delete("lock/threads")
+            await asyncio.sleep(60)
+        return await asyncio.get_running_loop().run_in_executor(None, in_thread)
+
+    async with registry:
+        assert [False, True] == await work()
 
 
 async def test_a_block_that_withdraws_the_cancellation_may_finish(node, monkeypatch):
@@ -366,7 +364,7 @@ async def test_a_cancelled_leader_ends_even_if_its_error_does_not_show_the_cance
         with suppress(asyncio.CancelledError):
             asyncio.current_task().cancel()
             await asyncio.sleep(60)
-        work.lock._lock()._session.stop()
+        work.lock.for_threads()._session.stop()
         await registry.kv.txn([Put("lock/checkpoint", "1")], lock=work.lock)
 
     async with registry:
