@@ -334,7 +334,21 @@ def _copied(value: Any) -> Any:
         return {key: _copied(item) for key, item in value.items()}
     if type(value) in (list, set):
         return type(value)(_copied(item) for item in value)
-    return copy.copy(value) if _is_record(type(value)) else value
+    if not _is_record(type(value)):
+        return value
+    duplicate = copy.copy(value)
+    # Both setters also work for a frozen model.
+    set_field = msgspec.structs.force_setattr if isinstance(value, msgspec.Struct) else object.__setattr__
+    for name in _field_names(type(value)):
+        if hasattr(value, name):
+            set_field(duplicate, name, _copied(getattr(value, name)))
+    return duplicate
+
+
+def _field_names(model: Any) -> Iterable[str]:
+    if dataclasses.is_dataclass(model):
+        return [field.name for field in dataclasses.fields(model)]
+    return _pydantic_fields(model) or model.__struct_fields__
 
 
 def _unsupported(reason: str) -> TypeError:

@@ -537,3 +537,20 @@ def test_a_validator_does_not_write_a_key_into_the_default():
     settings = load(with_default(Database(replica=PydanticServer())), {"db/host": "db1"})
     settings.update([])
     assert "db0" == settings.value.db.replica.host
+
+
+def test_a_validator_does_not_write_a_key_into_a_list_deep_inside_the_default(define):
+    certificate = define(("names", list[str]))
+
+    @dataclass
+    class Database:
+        host: str
+        tls: certificate
+
+        def __post_init__(self):
+            self.tls.names.append(self.host)
+
+    settings = load(with_default(Database("db0", certificate(names=[]))), {"db/host": "db1"})
+    assert ["db0", "db1"] == settings.value.db.tls.names
+    settings.update([])
+    assert ["db0"] == settings.value.db.tls.names
