@@ -114,6 +114,11 @@ class CachedWatch:
         if not self.has_data:
             raise self._error(timeout_s)
 
+    async def catch_up(self) -> None:
+        """On a new event loop, wait briefly for a response. That loop may end before the watch would get one."""
+        await self._wakeup.until(lambda: not self.state.has_moved, _FALLBACK_S)
+        self.state.has_moved = False
+
     async def refresh(self, timeout_s: float) -> None:
         """Query a node now. Raises Unavailable immediately if the watch has just failed on every node."""
         request = self._rows.request

@@ -15,6 +15,7 @@ from raftreg.client.kv import KEYS, entry_of
 from raftreg.client.records import plain_text
 from raftreg.client.settings_model import SettingsModel, relative_key
 from raftreg.client.subscriptions import ChangeSubscription
+from raftreg.client.supervision import STALE_S
 from raftreg.client.transport import Requests
 from raftreg.client.valid_settings import ValidSettings
 from raftreg.client.watch import run_blocking
@@ -25,6 +26,7 @@ log = logging.getLogger("raftreg.client")
 T = TypeVar("T")
 
 _REJECTED_MAX: Final = 500  # characters of keys in a URL
+_LOOP_STOPPED: Final = "Its event loop has not been running. If your event loops are short-lived, use `Client` instead of `AsyncClient`"
 
 
 class _SettingsRows(FollowedRows):
@@ -87,6 +89,10 @@ class FollowedSettings(Generic[T]):
     def value(self) -> T:
         """The latest valid model."""
         self._watches.before_use()
+        state = self._watch.state
+        # A watch that does not run cannot report that itself.
+        if state.age > STALE_S and state.failure is None and not self._is_closed:
+            state.fail(_LOOP_STOPPED)
         return self._settings.value
 
     @value.setter

@@ -180,6 +180,8 @@ class Lookups:
             if not watched.is_loaded:  # Another thread may have loaded it meanwhile.
                 await watched.watch.load(self._timeout_s)
                 watched.is_loaded = watched.watch.is_running
+        elif watched.watch.state.has_moved:
+            await watched.watch.catch_up()
         watched.used_at = self._clock.now()
         return watched
 

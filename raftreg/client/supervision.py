@@ -71,6 +71,7 @@ class WatchState:
         self.confirmed_at = clock.now()
         self.failure: Exception | str | None = None  # the latest one, even within its grace period
         self.invalid_data: str | None = None  # why current data is not in use; the owner logs that
+        self.has_moved = False  # whether the watch is on a new event loop, and has had no response there
         self.consequence = ""  # a sentence to add to the warning
         self.on_failure: Callable[[], object] = lambda: None
         self.callback_error: Callable[[], str | None] = lambda: None  # why a callback misses changes
@@ -90,6 +91,7 @@ class WatchState:
         """Record that the data was current `age_s` seconds ago. This ends an outage."""
         self.confirmed_at = self._clock.now() - age_s
         self.failure = None
+        self.has_moved = False
         if self._reported_kinds:
             self._reported_kinds = set()
             self._inform(_printable(f"The {self.subject} has recovered."))

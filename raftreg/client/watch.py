@@ -98,6 +98,7 @@ class WatchSupervisor:
         self._tasks = {}
         self._states = {}
         for state, run in list(self._runs.items()):
+            state.has_moved = not is_on_shared_loop()  # `Client` waits for all watches itself.
             self.start(state, run)
 
     async def iterate(self, state: WatchState, resume: Callable[[], AsyncGenerator[T]]) -> AsyncGenerator[T]:

@@ -369,6 +369,37 @@ def test_async_client_and_its_settings_move_to_a_second_event_loop(run, node):
         assert "200\n200" == run(program)
 
 
+def test_lookups_stay_current_if_each_has_an_event_loop_of_its_own(run):
+    program = """
+        registry = AsyncClient()
+        def count():
+            return len(asyncio.run(registry.lookup("short-loops")))
+        print(count())
+        with (
+            socket.create_server(("127.0.0.1", 0)) as server,
+            Client().registered("short-loops", port=server.getsockname()[1], drain=0),
+        ):
+            print(count())
+        print(count())
+        asyncio.run(registry.close())
+    """
+    assert ["0", "1", "0"] == run(program).split()
+
+
+def test_settings_warn_once_if_they_are_read_long_after_their_event_loop_has_ended(run):
+    program = """
+        import logging, raftreg.client.config
+        logging.basicConfig(stream=sys.stdout)
+        raftreg.client.config.STALE_S = 0.01
+        registry = AsyncClient()
+        settings = asyncio.run(registry.config(PREFIX, Pool))
+        time.sleep(0.02)
+        print(settings.value, settings.value)
+        asyncio.run(registry.close())
+    """
+    assert 1 == run(program).count("use `Client` instead")
+
+
 async def test_async_client_rejects_two_event_loops_at_once(node):
     async with AsyncClient(node.address) as registry:
         await registry.kv.get("a")
