@@ -215,16 +215,19 @@ class AsyncClient:
         by: Picker = round_robin,
         prefer: Mapping[str, str] | None = None,
         identity: MeshIdentity | None = None,
+        keep_cookies: bool = True,
     ) -> aiohttp.ClientSession:
         """Return an HTTP session that balances requests over a service's instances. Pass paths as URLs.
 
         A failed request is retried at another instance if that is safe. With `identity`, requests use mutual TLS.
-        The session is closed with this client.
+        All callers share the session, and with `keep_cookies` the cookies that it receives. It closes with this client.
         """
-        return self._http(Balancer(service, tag, by, prefer or {}), identity)
+        return self._http(Balancer(service, tag, by, prefer or {}), identity, keep_cookies=keep_cookies)
 
-    def _http(self, balancer: Balancer, identity: MeshIdentity | None) -> aiohttp.ClientSession:
-        return self._sessions.get(self._lookups, balancer, identity)
+    def _http(
+        self, balancer: Balancer, identity: MeshIdentity | None, *, keep_cookies: bool
+    ) -> aiohttp.ClientSession:
+        return self._sessions.get(self._lookups, balancer, identity, keep_cookies=keep_cookies)
 
     async def _choose(self, balancer: Balancer, tried: Sequence[ServiceInstance]) -> ChosenInstance:
         found = await self.lookup(balancer.service)

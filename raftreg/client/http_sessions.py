@@ -2,15 +2,16 @@
 
 import asyncio
 import ssl
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Awaitable, Callable, Hashable, Mapping
 from contextvars import ContextVar
 from functools import partial
+from http.cookies import BaseCookie
 from typing import Any, Final, Literal, cast
 
 import aiohttp
 from aiohttp import ClientHandlerType, ClientRequest, ClientResponse
 from aiohttp.base_protocol import BaseProtocol
-from multidict import CIMultiDictProxy
+from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
 from raftreg.client.calls import Balancer, Choose, ChosenInstance, mutual_tls_context
@@ -36,6 +37,9 @@ read_ahead: ContextVar[Literal["none", "small", "all"]] = ContextVar("read_ahead
 
 # The URL that the application asked for. aiohttp does not tell a middleware whether a request follows a redirect.
 _requested_url: ContextVar[URL] = ContextVar("requested_url")
+
+# The names of the cookies that the application has passed to the current request.
+_own_cookies: ContextVar[frozenset[str]] = ContextVar("own_cookies", default=frozenset())
 
 _Tried = tuple[ServiceInstance, ...]
 
@@ -190,6 +194,28 @@ def _keep_redirect_in_service(
     response._headers = response._cache["headers"] = CIMultiDictProxy(headers)
 
 
+class _SharedCookieJar(aiohttp.CookieJar):
+    """Neither replaces nor stores a request's own cookies, which may belong to one user of the application."""
+
+    def filter_cookies(self, request_url: URL = URL()) -> BaseCookie[str]:  # noqa: B008  # URL is immutable.
+        cookies = super().filter_cookies(request_url)
+        for name in _own_cookies.get():
+            cookies.pop(name, None)
+        return cookies
+
+    def update_cookies(self, cookies: Any, response_url: URL = URL()) -> None:  # noqa: B008
+        pairs = cookies.items() if isinstance(cookies, Mapping) else cookies
+        shared = [(name, value) for name, value in pairs if name not in _own_cookies.get()]
+        super().update_cookies(shared, response_url)
+
+
+def _cookie_names(headers: CIMultiDict[str], cookies: Mapping[str, object]) -> frozenset[str]:
+    names = set(cookies)
+    for header in headers.getall("Cookie", ()):
+        names.update(pair.partition("=")[0].strip() for pair in header.split(";"))
+    return frozenset(names)
+
+
 class _WithoutFinalizer:
     """Turns off aiohttp's warnings about an unclosed session, and about the subclass that this takes."""
 
@@ -220,10 +246,16 @@ class _BalancedSession(_WithoutFinalizer, aiohttp.ClientSession):
         return url
 
     async def _request(self, *arguments: Any, **options: Any) -> ClientResponse:
-        """Keep balancing a request that has its own middlewares, which aiohttp uses instead of the session's."""
         if options.get("middlewares") is not None:
+            # aiohttp would use these instead of the session's, and the request would not be balanced.
             options["middlewares"] = (*options["middlewares"], *self._middlewares)
-        return await super()._request(*arguments, **options)
+        # Both options may be iterators, which can be read only once.
+        headers = CIMultiDict(options.pop("headers", None) or ())
+        cookies = dict(options.pop("cookies", None) or ())
+        _own_cookies.set(_cookie_names(headers, cookies))
+        response = await super()._request(*arguments, headers=headers, cookies=cookies or None, **options)
+        _own_cookies.set(frozenset())  # The application may use the jar itself.
+        return response
 
 
 class ServiceSessions:
@@ -237,15 +269,22 @@ class ServiceSessions:
         self._recent: dict[Hashable, _BalancedSession] = {}  # least recently used first
 
     def get(
-        self, lookups: Lookups, balancer: Balancer, identity: MeshIdentity | None
+        self, lookups: Lookups, balancer: Balancer, identity: MeshIdentity | None, *, keep_cookies: bool
     ) -> aiohttp.ClientSession:
         # Other arguments may be new in each call, as `consistent_hash(user)` is.
         is_permanent = balancer.by in (round_robin, random, weighted, least_latency) and not balancer.prefer
         cache = self._permanent if is_permanent else self._recent
-        key = balancer.service, balancer.tag, balancer.by, tuple(balancer.prefer.items()), identity
+        key = (
+            balancer.service,
+            balancer.tag,
+            balancer.by,
+            tuple(balancer.prefer.items()),
+            identity,
+            keep_cookies,
+        )
         session = cache.pop(key, None)
         if session is None or session.closed or session.is_retired:
-            session = self._create(lookups, balancer, identity)
+            session = self._create(lookups, balancer, identity, keep_cookies=keep_cookies)
         cache[key] = session
         if len(self._recent) > _RECENT_SESSIONS_MAX:
             least_recent = next(iter(self._recent))
@@ -262,7 +301,7 @@ class ServiceSessions:
             await connector.close()
 
     def _create(
-        self, lookups: Lookups, balancer: Balancer, identity: MeshIdentity | None
+        self, lookups: Lookups, balancer: Balancer, identity: MeshIdentity | None, *, keep_cookies: bool
     ) -> _BalancedSession:
         service = balancer.service
         tls = None
@@ -279,6 +318,7 @@ class ServiceSessions:
             f"{'http' if tls is None else 'https'}://{_PLACEHOLDER_HOST}",
             connector=self._connectors[service],
             connector_owner=False,
+            cookie_jar=_SharedCookieJar() if keep_cookies else aiohttp.DummyCookieJar(),
             middlewares=(_BalancingMiddleware(service, partial(_choose, lookups, balancer), tls),),
             response_class=_Response,
             timeout=_TIMEOUT,

@@ -376,16 +376,17 @@ class Client(Blocking):
         by: Picker = round_robin,
         prefer: Mapping[str, str] | None = None,
         identity: MeshIdentity | None = None,
+        keep_cookies: bool = True,
     ) -> HttpSession:
         """Return an HTTP session that balances requests over a service's instances. Pass paths as URLs.
 
         A failed request is retried at another instance if that is safe. With `identity`, requests use mutual TLS.
-        The session is closed with this client.
+        All callers share the session, and with `keep_cookies` the cookies that it receives. It closes with this client.
         """
         balancer = Balancer(service, tag, by, prefer or {})
         check_identity(identity)
         return HttpSession(
-            lambda: self._client._http(balancer, identity),
+            lambda: self._client._http(balancer, identity, keep_cookies=keep_cookies),
             prepare=self._wrapped,
         )
 

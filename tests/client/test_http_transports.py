@@ -629,3 +629,29 @@ def test_a_redirect_to_the_name_of_the_service_keeps_its_credentials(service, no
     service.add(knows_its_name)
     with Client(node.address) as registry:
         assert "x" == registry.http(service.name).post("/orders", headers={"Authorization": "x"}).text
+
+
+async def renews_cookie(request):
+    """Respond with the user of a request. Like a sliding session, set that cookie again."""
+    user = request.query.get("login") or request.cookies.get("user", "")
+    return web.Response(text=user, headers={"Set-Cookie": f"user={user}"} if user else {})
+
+
+@pytest.mark.parametrize("options", [{"headers": {"cookie": "a=b; user=7"}}, {"cookies": {"user": "7"}}])
+def test_http_neither_stores_nor_replaces_the_cookie_of_one_request(service, node, options):
+    service.add(renews_cookie)
+    with Client(node.address) as registry:
+        http = registry.http(service.name)
+        assert "7" == http.get("/", **options).text
+        assert "" == http.get("/").text
+        http.get("/?login=8")
+        assert "7" == http.get("/", **options).text
+        assert "8" == http.get("/").text
+
+
+def test_http_can_keep_no_cookies(service, node):
+    service.add(renews_cookie)
+    with Client(node.address) as registry:
+        registry.http(service.name).get("/?login=7")
+        registry.http(service.name, keep_cookies=False).get("/?login=8")
+        assert "" == registry.http(service.name, keep_cookies=False).get("/").text
