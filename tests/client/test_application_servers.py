@@ -28,6 +28,8 @@ SERVERS = {
     "gunicorn-gthread": f"{GUNICORN} --threads 4",
     "gunicorn-gevent": f"{GUNICORN} -k gevent",
     "gunicorn-preload": f"{GUNICORN} --preload",
+    "gunicorn-reuse-port": f"{GUNICORN} --reuse-port",
+    "gunicorn-hidden-master": f"{GUNICORN} -c hidden_master.py",
     "uvicorn": "-m uvicorn --workers 2 --timeout-worker-healthcheck 60 --port {port} fastapi_shop:app",
     "uwsgi": UWSGI,
     "uwsgi-lazy-threads": f"{UWSGI} --lazy-apps --threads 2",
@@ -159,7 +161,7 @@ def test_preloaded_application_works_whenever_gevent_patches(patch, node, regist
     assert "Traceback" not in capfd.readouterr().err
 
 
-@pytest.mark.parametrize("name", ["gunicorn-sync", "uvicorn"])
+@pytest.mark.parametrize("name", ["gunicorn-sync", "gunicorn-hidden-master", "uvicorn"])
 def test_workers_drain_when_all_processes_get_sigterm(name, node, registry, tmp_path):
     """systemd signals every process, and then the master signals its workers again."""
     port = free_port()
@@ -294,3 +296,13 @@ def test_workers_repeat_a_callback_that_was_running_at_their_fork(name, node, re
     warnings = capfd.readouterr().err
     assert "still runs while this process forks" in warnings
     assert (name == "uwsgi") == ("Set uWSGI's option `lazy-apps`" in warnings)
+
+
+def test_a_hidden_master_may_recycle_its_only_worker(node, registry, tmp_path):
+    port = free_port()
+    command = SERVERS["gunicorn-hidden-master"].replace("-w2", "-w1 --max-requests 1").format(port=port)
+    with running(command, tmp_path, node, SERVICE="recycled", PORT=str(port)):
+        eventually(lambda: registry.lookup("recycled"))
+        lookups = Consumer(registry.watch("recycled"))
+        workers_that_see(0, port, 2)
+        assert {1} == {len(instances) for instances in lookups.values}

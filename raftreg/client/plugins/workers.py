@@ -1,19 +1,21 @@
 """Registers the worker processes of a server as one instance, from the first worker's start to the last one's exit.
 
 Each worker holds a shared lock on a file. A worker that can upgrade it to an exclusive lock on exit is the last.
+The file lists the workers that have left since the latest one joined.
 """
 
 import asyncio
 import fcntl
 import multiprocessing
 import os
+import signal
 import socket
 import tempfile
 import weakref
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Final, TypedDict
+from typing import Any, Final, TypedDict
 from urllib.parse import quote
 
 from raftreg.client.client import AsyncClient
@@ -52,16 +54,21 @@ class Worker:
         self.is_server_stopping = False  # set where the server reveals it
         self.has_left_gap = False  # whether this worker left the instance registered for a successor
         self._port = port
-        self._file = (folder / f"{quote(service, safe='')[:100]}-{port}.lock").open("w")
+        self._file = (folder / f"{quote(service, safe='')[:100]}-{port}.lock").open("a+b", buffering=0)
+        self._file.truncate(0)
+        self._gunicorn_worker = _gunicorn_worker()
+        self._siblings_at_start = _siblings()
         _workers.add(self)
 
     async def enter(self) -> None:
         """Join the workers. Waits while a previous last worker is deregistering."""
         await run_blocking(fcntl.flock, self._file, fcntl.LOCK_SH)
-        stopping.has_master = await run_blocking(_has_master, self._port)
+        stopping.has_master = self._gunicorn_worker is not None or await run_blocking(_has_master, self._port)
 
     async def leave(self, *, told: bool) -> AfterWorkerExit:
         """Leave the workers and report what remains. If this was the last one, none can join until `close`."""
+        with suppress(OSError):  # On a full disk, the instance at worst stays until its TTL expires.
+            self._file.write(b"%d\n" % os.getpid())
         remaining = await self._find_remaining(told)
         self.has_left_gap = remaining is AfterWorkerExit.A_GAP
         return remaining
@@ -73,7 +80,10 @@ class Worker:
         while self._is_alone():
             if self.is_server_stopping:
                 return AfterWorkerExit.NOTHING
-            match _parent_listens(self._port):
+            parent_listens = _parent_listens(self._port)
+            if self._is_replaced_by_gunicorn(parent_listens):
+                return AfterWorkerExit.A_GAP
+            match parent_listens:
                 case False:
                     return AfterWorkerExit.NOTHING
                 case True if multiprocessing.parent_process() is None:
@@ -87,6 +97,18 @@ class Worker:
             fcntl.flock(self._file, fcntl.LOCK_UN)  # A new worker may take it.
             await asyncio.sleep(_POLL_S)
         return AfterWorkerExit.OTHERS
+
+    def _is_replaced_by_gunicorn(self, parent_listens: bool | None) -> bool:
+        """Recognize a replacement where the master's socket is hidden (`--user`) or absent (`--reuse-port`)."""
+        worker = self._gunicorn_worker
+        if worker is None or not (parent_listens is None or worker.cfg.reuse_port):
+            return False
+        if worker.nr >= worker.max_requests:
+            return True
+        # In a reload, gunicorn forks the new workers before it stops the old ones.
+        self._file.seek(0)
+        departed = set(self._file.read().split())
+        return bool(_siblings() - self._siblings_at_start - departed)
 
     def close(self) -> None:
         """Release the file lock."""
@@ -137,6 +159,21 @@ def _accepts(port: int) -> bool:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
+def _gunicorn_worker() -> Any:
+    """Return gunicorn's object for this worker process, or None. The handler of SIGUSR1 is one of its methods."""
+    owner = getattr(signal.getsignal(signal.SIGUSR1), "__self__", None)
+    return owner if getattr(owner, "ppid", None) == os.getppid() else None
+
+
+def _siblings() -> set[bytes]:
+    """Return the process IDs of the parent's children, or none if this cannot be found out."""
+    parent = os.getppid()
+    try:
+        return set(Path(f"/proc/{parent}/task/{parent}/children").read_bytes().split())
+    except OSError:
+        return set()
+
+
 def _has_master(port: int) -> bool:
     """Return whether this process is a worker of a server. uvicorn starts its workers before its port listens."""
     return multiprocessing.parent_process() is not None or bool(_parent_listens(port))
@@ -157,9 +194,9 @@ def _parent_listens(port: int) -> bool | None:
 def _listening_sockets(port: int) -> set[str]:
     """Return the sockets that listen on the port, named as in the links of /proc/PID/fd. Raises OSError."""
     sockets = set()
-    for table in ("tcp", "tcp6"):
+    for table in Path("/proc/net").glob("tcp*"):  # A host without IPv6 has no `tcp6`.
         # The first line has the column titles.
-        for line in Path("/proc/net", table).read_text("ascii").splitlines()[1:]:
+        for line in table.read_text("ascii").splitlines()[1:]:
             _slot, local, _remote, state, _queues, _timer, _retries, _uid, _timeout, inode, *_ = line.split()
             _host, _, hex_port = local.rpartition(":")
             if state == _TCP_LISTEN and int(hex_port, 16) == port:
