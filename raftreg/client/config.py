@@ -26,7 +26,10 @@ log = logging.getLogger("raftreg.client")
 T = TypeVar("T")
 
 _REJECTED_MAX: Final = 500  # characters of keys in a URL
-_LOOP_STOPPED: Final = "Its event loop has not been running. If your event loops are short-lived, use `Client` instead of `AsyncClient`"
+_LOOP_STOPPED: Final = (
+    "This program was paused, or its event loop has stopped. "
+    "If your event loops are short-lived, use `Client` instead of `AsyncClient`"
+)
 
 
 class _SettingsRows(FollowedRows):

@@ -2,7 +2,7 @@
 
 import asyncio
 import ssl
-from collections.abc import Awaitable, Callable, Hashable, Mapping
+from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from contextvars import ContextVar
 from functools import partial
 from http.cookies import BaseCookie
@@ -203,16 +203,19 @@ class _SharedCookieJar(aiohttp.CookieJar):
             cookies.pop(name, None)
         return cookies
 
-    def update_cookies(self, cookies: Any, response_url: URL = URL()) -> None:  # noqa: B008
-        pairs = cookies.items() if isinstance(cookies, Mapping) else cookies
-        shared = [(name, value) for name, value in pairs if name not in _own_cookies.get()]
-        super().update_cookies(shared, response_url)
+    def update_cookies_from_headers(self, headers: Sequence[str], response_url: URL) -> None:
+        shared = [header for header in headers if _cookie_name(header) not in _own_cookies.get()]
+        super().update_cookies_from_headers(shared, response_url)
+
+
+def _cookie_name(cookie: str) -> str:
+    return cookie.partition("=")[0].strip()
 
 
 def _cookie_names(headers: CIMultiDict[str], cookies: Mapping[str, object]) -> frozenset[str]:
     names = set(cookies)
     for header in headers.getall("Cookie", ()):
-        names.update(pair.partition("=")[0].strip() for pair in header.split(";"))
+        names.update(_cookie_name(cookie) for cookie in header.split(";"))
     return frozenset(names)
 
 
