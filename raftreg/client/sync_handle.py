@@ -10,6 +10,7 @@ from typing import Final
 
 import raftreg.client.uwsgi_hooks as uwsgi_hooks
 from raftreg.client.client import AsyncClient
+from raftreg.client.greenlets import GreenletWaiter, is_in_greenlet
 from raftreg.client.loop_thread import LoopThread, shared_loop_thread
 from raftreg.client.subscriptions import ChangeSubscription
 from raftreg.client.threads import block_sigterm, sigterm_unblocked
@@ -104,8 +105,12 @@ def _resume_later(timer: "threading.Lock") -> None:
     with timer:
         timer.acquire(timeout=_CHILD_SETUP_S)  # Nothing releases it, so this sleeps.
     with sigterm_unblocked():
+        loop_thread = shared_loop_thread()
         for handle in set(_subscribed.values()):
-            handle.move_to(shared_loop_thread())
+            handle.move_to(loop_thread)
+        # If the child has patched with gevent meanwhile, the loop may be a greenlet that would end with this thread.
+        if loop_thread.native_id == threading.get_native_id() and not is_in_greenlet():
+            GreenletWaiter().wait()
 
 
 os.register_at_fork(after_in_child=_resume_subscriptions)

@@ -254,3 +254,22 @@ def test_signal_that_leaves_the_selectors_timeout_running_does_not_end_the_loop(
             print(registry.kv.get(KEY).text)
     """
     assert "1" == run(program, first=PATCH_ALL)
+
+
+@pytest.mark.parametrize("first", ["import gevent", ""])
+def test_callbacks_resume_in_a_child_that_patches_after_the_fork(run, first):
+    program = """
+        registry = Client()
+        sizes = []
+        registry.config(PREFIX, Pool).on_change(lambda pool: sizes.append(pool.size))
+        if os.fork() == 0:
+            from gevent import monkey
+            monkey.patch_all(ssl=False)
+            wait_for(lambda: 2 in sizes)
+            registry.kv.put(KEY, "3")
+            wait_for(lambda: 3 in sizes)
+            os._exit(0)
+        registry.kv.put(KEY, "2")
+        print(os.wait()[1])
+    """
+    assert "0" == run(program, first=first)
