@@ -23,6 +23,7 @@ from raftreg.client.greenlets import (
     GreenletWaiter,
     HiddenLoop,
     check_gevent_patches,
+    is_in_greenlet,
     is_patched_by_gevent,
 )
 from raftreg.client.threads import (
@@ -263,8 +264,10 @@ def is_on_shared_loop() -> bool:
 def _before_fork() -> None:
     """Let callbacks and `ready` return, and pause the loop. A lock that they hold would never be free in the child."""
     process = _this_process()
-    if process.loop_thread is None or is_patched_by_gevent("threading"):
-        _pause_loop()  # Greenlets continue in the child, and release their locks there.
+    # Under gevent, servers fork in the main greenlet. Any other is probably starting a subprocess, and must not wait:
+    # Python would ignore its `gevent.Timeout` inside this hook.
+    if process.loop_thread is None or (is_patched_by_gevent("threading") and is_in_greenlet()):
+        _pause_loop()
         return
     try:
         _wait_for_application(_APPLICATION_JOIN_S)  # before the pause, because they may need the loop

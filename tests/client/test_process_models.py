@@ -500,7 +500,8 @@ def test_callback_continues_in_a_child_that_closes_all_descriptors(run):
 
 
 @pytest.mark.parametrize("function", ["callback", "ready"])
-def test_a_child_does_not_inherit_a_mutex_that_a_function_of_the_application_holds(run, function):
+@pytest.mark.parametrize("first", ["", "from gevent import monkey; monkey.patch_all()"])
+def test_a_child_does_not_inherit_a_mutex_that_a_function_of_the_application_holds(run, function, first):
     program = f"""
         mutex = threading.Lock()
         def work(*values):
@@ -519,7 +520,7 @@ def test_a_child_does_not_inherit_a_mutex_that_a_function_of_the_application_hol
                 os._exit(mutex.locked())
             print(os.wait()[1])
     """
-    assert "0" == run(program)
+    assert "0" == run(program, first=first)
 
 
 # Makes a fork give up on a callback at once, and hides the warning about that.
