@@ -28,7 +28,7 @@ T = TypeVar("T")
 _REJECTED_MAX: Final = 500  # characters of keys in a URL
 _LOOP_STOPPED: Final = (
     "This program was paused, or its event loop has stopped. "
-    "If your event loops are short-lived, use `Client` instead of `AsyncClient`"
+    "If you have an `AsyncClient` in short-lived event loops, use `Client` instead"
 )
 
 

@@ -18,7 +18,7 @@ from raftreg.client.threads import block_sigterm, sigterm_unblocked
 _CATCH_UP_S: Final = 1.0  # how long the first use after a fork waits for current data
 _POLL_S: Final = 0.005
 # A child first sets itself up as if it had no other thread. Celery's close all descriptors, or replace the locks of
-# `logging`. So unless the child calls the client earlier, its callbacks resume only after this time.
+# `logging`. So unless the child calls the client earlier, its watches resume only after this time.
 _CHILD_SETUP_S: Final = 1.0
 
 
@@ -36,6 +36,7 @@ class ClientHandle:
                 handle.client()
 
         client._requests.watches.before_use = before_use
+        _handles.add(self)
 
     def client(self) -> AsyncClient:
         """Return the client. After a fork, restart its watches first."""
@@ -79,7 +80,7 @@ class ClientHandle:
             self._loop_thread.not_at_exit(self._client._disconnect)
 
     async def _catch_up(self) -> None:
-        """Wait briefly for the restarted watches, because the fork may have been hours ago."""
+        """Wait briefly for the restarted watches, so that the first call sees changes since the fork."""
         requests = self._client._requests
         began = requests.clock.now()
         while (waited_s := requests.clock.now() - began) < _CATCH_UP_S:
@@ -89,30 +90,32 @@ class ClientHandle:
             await asyncio.sleep(_POLL_S)
 
 
-_subscribed: dict[ChangeSubscription, ClientHandle] = {}
+_handles: weakref.WeakSet[ClientHandle] = weakref.WeakSet()
+_subscribed: dict[ChangeSubscription, ClientHandle] = {}  # keeps clients alive for their callbacks
 
 
-def _resume_subscriptions() -> None:
-    """Restart the clients with callbacks after a fork, since the child may never call them."""
-    if _subscribed:
+def _resume_watches() -> None:
+    """Restart the watches after a fork. The child's first call may come hours later, during an outage, or never."""
+    handles = [handle for handle in _handles if handle._client._requests.watches.has_watches]
+    if handles:
         # `Thread.start` waits, which under gevent would run other greenlets in the middle of the fork. The lock is
         # created here, so that it suits the kind of thread even if gevent patches next.
-        _thread.start_new_thread(_resume_later, (threading.Lock(),))
+        _thread.start_new_thread(_resume_later, (handles, threading.Lock()))
 
 
-def _resume_later(timer: "threading.Lock") -> None:
+def _resume_later(handles: list[ClientHandle], timer: "threading.Lock") -> None:
     block_sigterm()
     with timer:
         timer.acquire(timeout=_CHILD_SETUP_S)  # Nothing releases it, so this sleeps.
     with sigterm_unblocked():
         loop_thread = shared_loop_thread()
-        for handle in set(_subscribed.values()):
+        for handle in handles:
             handle.move_to(loop_thread)
         # If the child has patched with gevent meanwhile, the loop may be a greenlet that would end with this thread.
         if loop_thread.native_id == threading.get_native_id() and not is_in_greenlet():
             GreenletWaiter().wait()
 
 
-os.register_at_fork(after_in_child=_resume_subscriptions)
+os.register_at_fork(after_in_child=_resume_watches)
 if uwsgi_hooks.is_active() and not uwsgi_hooks.is_worker():
-    uwsgi_hooks.at_worker_start(_resume_subscriptions)
+    uwsgi_hooks.at_worker_start(_resume_watches)

@@ -67,6 +67,11 @@ class WatchSupervisor:
             self._supervise(state, run), name=f"raftreg: {state.subject}"
         )
 
+    @property
+    def has_watches(self) -> bool:
+        """Whether `restart` would start anything."""
+        return bool(self._runs)
+
     def is_running(self, state: WatchState) -> bool:
         """Return whether the watch was started and has not been stopped."""
         return state in self._runs

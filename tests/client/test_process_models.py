@@ -138,6 +138,24 @@ def test_callback_continues_in_a_child_that_never_uses_the_client(run):
     assert "called" == run(program)
 
 
+def test_an_idle_child_keeps_its_settings_current(run):
+    """Its first call may come during an outage, when it is too late to catch up."""
+    program = """
+        sizes = []
+        class RecordingPool(Pool):
+            def __init__(self, size: int = 0):
+                sizes.append(size)
+        registry = Client()
+        settings = registry.config(PREFIX, RecordingPool)
+        if os.fork() == 0:
+            wait_for(lambda: 2 in sizes)
+            os._exit(0)
+        registry.kv.put(KEY, "2")
+        print(os.wait()[1])
+    """
+    assert "0" == run(program)
+
+
 def test_child_that_exits_leaves_its_parent_registered(run):
     program = """
         registry = Client()
