@@ -3,10 +3,11 @@
 import asyncio
 import ssl
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
+from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
 from http.cookies import BaseCookie
-from typing import Any, Final, Literal, cast
+from typing import Any, Final, Literal, NamedTuple, cast
 
 import aiohttp
 from aiohttp import ClientHandlerType, ClientRequest, ClientResponse
@@ -35,11 +36,16 @@ _SERVICE_CONNECTIONS_MAX: Final = 300
 # will do with the body.
 read_ahead: ContextVar[Literal["none", "small", "all"]] = ContextVar("read_ahead", default="small")
 
-# The URL that the application asked for. aiohttp does not tell a middleware whether a request follows a redirect.
-_requested_url: ContextVar[URL] = ContextVar("requested_url")
 
-# The names of the cookies that the application has passed to the current request.
-_own_cookies: ContextVar[frozenset[str]] = ContextVar("own_cookies", default=frozenset())
+class _CurrentRequest(NamedTuple):
+    """What the application has asked for. aiohttp tells neither a middleware nor a cookie jar."""
+
+    url: URL  # before any redirect
+    cookie_names: frozenset[str]
+
+
+_NO_REQUEST: Final = _CurrentRequest(URL(), frozenset())
+_current_request: ContextVar[_CurrentRequest] = ContextVar("current_request", default=_NO_REQUEST)
 
 _Tried = tuple[ServiceInstance, ...]
 
@@ -92,7 +98,7 @@ class _BalancingMiddleware:
     def _is_for_service(self, url: URL) -> bool:
         if url.host in self._hosts and url.is_default_port():
             return True
-        requested = _requested_url.get()
+        requested = _current_request.get().url
         return url.host == requested.host and url.port == requested.port
 
 
@@ -199,12 +205,13 @@ class _SharedCookieJar(aiohttp.CookieJar):
 
     def filter_cookies(self, request_url: URL = URL()) -> BaseCookie[str]:  # noqa: B008  # URL is immutable.
         cookies = super().filter_cookies(request_url)
-        for name in _own_cookies.get():
+        for name in _current_request.get().cookie_names:
             cookies.pop(name, None)
         return cookies
 
     def update_cookies_from_headers(self, headers: Sequence[str], response_url: URL) -> None:
-        shared = [header for header in headers if _cookie_name(header) not in _own_cookies.get()]
+        own_names = _current_request.get().cookie_names
+        shared = [header for header in headers if _cookie_name(header) not in own_names]
         super().update_cookies_from_headers(shared, response_url)
 
 
@@ -242,23 +249,29 @@ class _BalancedSession(_WithoutFinalizer, aiohttp.ClientSession):
         if self.connector_owner:
             await self.close()
 
-    def _build_url(self, str_or_url: str | URL) -> URL:
+    async def _request(self, method: str, str_or_url: str | URL, **options: Any) -> ClientResponse:
         """aiohttp calls this once for each request of the application, and not for its redirects."""
-        url = super()._build_url(str_or_url)
-        _requested_url.set(url)
-        return url
-
-    async def _request(self, *arguments: Any, **options: Any) -> ClientResponse:
+        try:
+            url = self._build_url(str_or_url)
+        except ValueError as error:
+            raise aiohttp.InvalidUrlClientError(str_or_url) from error
         if options.get("middlewares") is not None:
             # aiohttp would use these instead of the session's, and the request would not be balanced.
             options["middlewares"] = (*options["middlewares"], *self._middlewares)
         # Both options may be iterators, which can be read only once.
         headers = CIMultiDict(options.pop("headers", None) or ())
         cookies = dict(options.pop("cookies", None) or ())
-        _own_cookies.set(_cookie_names(headers, cookies))
-        response = await super()._request(*arguments, headers=headers, cookies=cookies or None, **options)
-        _own_cookies.set(frozenset())  # The application may use the jar itself.
-        return response
+        outer = _current_request.set(_CurrentRequest(url, _cookie_names(headers, cookies)))
+        try:
+            return await super()._request(
+                method, str_or_url, headers=headers, cookies=cookies or None, **options
+            )
+        finally:
+            # A middleware may have sent this request in the middle of another.
+            with suppress(
+                ValueError
+            ):  # The garbage collector closes an abandoned request in another context.
+                _current_request.reset(outer)
 
 
 class ServiceSessions:

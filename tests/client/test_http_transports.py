@@ -655,3 +655,18 @@ def test_http_can_keep_no_cookies(service, node):
         registry.http(service.name).get("/?login=7")
         registry.http(service.name, keep_cookies=False).get("/?login=8")
         assert "" == registry.http(service.name, keep_cookies=False).get("/").text
+
+
+async def test_a_request_from_a_middleware_does_not_affect_the_outer_request(service, node):
+    async def fetch_token(request, handler):
+        async with http.get("/token"):
+            return await handler(request)
+
+    service.add(renews_cookie)
+    url = f"http://127.0.0.1:{service.serve(unavailable)}/"
+    async with AsyncClient(node.address) as registry:
+        http = registry.http(service.name)
+        for target in ("/", url):
+            async with http.get(target, cookies={"user": "7"}, middlewares=[fetch_token]) as response:
+                assert 200 == response.status
+        assert [] == list(http.cookie_jar)
