@@ -30,6 +30,7 @@ SERVERS = {
     "gunicorn-preload": f"{GUNICORN} --preload",
     "gunicorn-reuse-port": f"{GUNICORN} --reuse-port",
     "gunicorn-hidden-master": f"{GUNICORN} -c hidden_master.py",
+    "gunicorn-uvicorn": GUNICORN.replace("django_shop", "-k uvicorn.workers.UvicornWorker fastapi_shop:app"),
     "uvicorn": "-m uvicorn --workers 2 --timeout-worker-healthcheck 60 --port {port} fastapi_shop:app",
     "uwsgi": UWSGI,
     "uwsgi-lazy-threads": f"{UWSGI} --lazy-apps --threads 2",

@@ -130,3 +130,16 @@ async def test_an_instance_is_ejected_after_five_failures_of_its_own(
                 except (grpc.aio.AioRpcError, TimeoutError):
                     failed += 1
     assert failures == failed
+
+
+async def test_a_call_that_cannot_be_sent_does_not_stay_in_progress(node):
+    async with (
+        greeter(b"a") as port,
+        AsyncClient(node.address) as registry,
+        plugins.grpc.channel("picky-greeter", registry=registry) as channel,
+    ):
+        node.register("picky-greeter", port)
+        with pytest.raises(grpc.aio.InternalError):
+            await channel.unary_unary("/shop.Greeter/Greet")(b"", metadata=[("user", "é")])
+        await asyncio.sleep(0.1)
+        assert registry._lookups.calls("picky-greeter").load(await registry.pick("picky-greeter")) < 0.01

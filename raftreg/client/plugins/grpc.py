@@ -177,19 +177,24 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         return self._registry._lookups.calls(self._service)
 
     def _record_outcome(self, call: Any, instance: ServiceInstance) -> None:
-        """Count a call towards the instance's latency and ejection. Its status is only available by awaiting it."""
+        """Count a call towards the instance's latency and ejection. A task waits for it, beside the caller."""
         calls = self._calls
         began = calls.begin(instance)
 
         async def record() -> None:
-            status = grpc.StatusCode.CANCELLED  # if the event loop ends first
             try:
-                status = await call.code()
-            finally:
-                if status is grpc.StatusCode.CANCELLED:
-                    calls.cancel(instance, began)
-                else:
-                    calls.end(instance, began, succeeded=status not in _SERVER_ERRORS)
+                await call
+            except grpc.aio.AioRpcError as error:
+                calls.end(instance, began, succeeded=error.code() not in _SERVER_ERRORS)
+            except asyncio.CancelledError:
+                calls.cancel(instance, began)
+                raise
+            except (
+                Exception
+            ):  # The call was never sent, as with invalid metadata. Its caller gets the same error.
+                calls.end(instance, began, succeeded=None)
+            else:
+                calls.end(instance, began, succeeded=True)
 
         task = asyncio.create_task(record())
         self._recording.add(task)
