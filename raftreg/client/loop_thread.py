@@ -25,6 +25,7 @@ from raftreg.client.greenlets import (
     check_gevent_patches,
     is_in_greenlet,
     is_patched_by_gevent,
+    let_gunicorn_master_run_greenlets,
 )
 from raftreg.client.threads import (
     DaemonExecutor,
@@ -316,12 +317,11 @@ def _after_in_parent() -> None:
     process = _this_process()
     process.fork_depth -= 1
     try:
-        if (
-            process.fork_depth == 0
-            and process.loop_thread is not None
-            and not process.loop_thread.is_greenlet
-        ):
+        if process.fork_depth or process.loop_thread is None:
+            return
+        if not process.loop_thread.is_greenlet:
             process.loop_thread.start()
+        let_gunicorn_master_run_greenlets()
     finally:
         process.lock.release()
 

@@ -28,6 +28,7 @@ class ClientHandle:
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
         self._loop_thread: LoopThread | None = None
+        self._restarted_at: float | None = None  # set from the restart after a fork until the data is current
         # The loop refers to the watches, so a strong reference from them would keep this handle alive.
         reference = weakref.ref(self)
 
@@ -42,14 +43,17 @@ class ClientHandle:
         """Return the client. After a fork, restart its watches first."""
         loop_thread = shared_loop_thread()
         if self._loop_thread is not loop_thread:
-            was_forked = self._loop_thread is not None
             self.move_to(loop_thread)
-            if was_forked and not loop_thread.is_current:
-                loop_thread.run(self._catch_up())
+        restarted_at = self._restarted_at
+        if restarted_at is not None and not loop_thread.is_current:
+            loop_thread.run(self._catch_up(restarted_at))
+            self._restarted_at = None
         return self._client
 
     def move_to(self, loop_thread: LoopThread) -> None:
         """Let this loop run the client's watches, without waiting for them. Idempotent."""
+        if self._loop_thread not in (None, loop_thread):
+            self._restarted_at = self._client._requests.clock.now()
         # `close` would print a traceback for each daemon thread that still waits for a lock.
         loop_thread.at_exit(self._client._disconnect)
         # This is queued before the next line lets other threads queue their calls.
@@ -79,11 +83,10 @@ class ClientHandle:
             self._loop_thread.submit(self._client.close())
             self._loop_thread.not_at_exit(self._client._disconnect)
 
-    async def _catch_up(self) -> None:
-        """Wait briefly for the restarted watches, so that the first call sees changes since the fork."""
+    async def _catch_up(self, restarted_at: float) -> None:
+        """Wait briefly for the restarted watches, so that the first calls see changes since the fork."""
         requests = self._client._requests
-        began = requests.clock.now()
-        while (waited_s := requests.clock.now() - began) < _CATCH_UP_S:
+        while (waited_s := requests.clock.now() - restarted_at) < _CATCH_UP_S:
             # Data that is younger than this wait was confirmed after the fork.
             if all(watch.age < waited_s for watch in requests.watches.health().watches):
                 return
@@ -94,9 +97,19 @@ _handles: weakref.WeakSet[ClientHandle] = weakref.WeakSet()
 _subscribed: dict[ChangeSubscription, ClientHandle] = {}  # keeps clients alive for their callbacks
 
 
+def _handles_with_watches() -> list[ClientHandle]:
+    return [handle for handle in _handles if handle._client._requests.watches.has_watches]
+
+
+def _resume_in_uwsgi_worker() -> None:
+    """Catch up before the first request. A master that gevent has patched follows nothing, so its data is old."""
+    for handle in _handles_with_watches():
+        handle.client()
+
+
 def _resume_watches() -> None:
     """Restart the watches after a fork. The child's first call may come hours later, during an outage, or never."""
-    handles = [handle for handle in _handles if handle._client._requests.watches.has_watches]
+    handles = _handles_with_watches()
     if handles:
         # `Thread.start` waits, which under gevent would run other greenlets in the middle of the fork. The lock is
         # created here, so that it suits the kind of thread even if gevent patches next.
@@ -118,4 +131,4 @@ def _resume_later(handles: list[ClientHandle], timer: "threading.Lock") -> None:
 
 os.register_at_fork(after_in_child=_resume_watches)
 if uwsgi_hooks.is_active() and not uwsgi_hooks.is_worker():
-    uwsgi_hooks.at_worker_start(_resume_watches)
+    uwsgi_hooks.at_worker_start(_resume_in_uwsgi_worker)

@@ -307,3 +307,23 @@ def test_a_hidden_master_may_recycle_its_only_worker(node, registry, tmp_path):
         lookups = Consumer(registry.watch("recycled"))
         workers_that_see(0, port, 2)
         assert {1} == {len(instances) for instances in lookups.values}
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        pytest.param(f"{GUNICORN} -w1 -k gevent --preload", id="gunicorn"),
+        pytest.param(f"{UWSGI} -p1 --gevent 10", id="uwsgi", marks=needs_uwsgi),
+    ],
+)
+def test_the_new_worker_of_a_patched_master_begins_with_current_settings(command, node, registry, tmp_path):
+    port = free_port()
+    service = f"respawned-{port}"
+    command = command.replace("django_shop", "callback_only_shop").format(port=port)
+    with running(command, tmp_path, node, SERVICE=service):
+        (worker,) = workers_that_see(0, port, 1)
+        registry.kv.put(f"{service}/limit", "1")
+        workers_that_see(1, port, 1)
+        os.kill(worker, signal.SIGKILL)
+        eventually(lambda: not is_alive(worker))
+        assert 1 == describe(port)["limit"]

@@ -138,6 +138,19 @@ def test_callback_continues_in_a_child_that_never_uses_the_client(run):
     assert "called" == run(program)
 
 
+def test_all_threads_of_a_new_child_wait_for_current_settings(run):
+    program = """
+        from concurrent.futures import ThreadPoolExecutor
+        settings = Client().config(PREFIX, Pool)
+        if os.fork() == 0:
+            Client().kv.put(KEY, "2")
+            print(set(ThreadPoolExecutor(8).map(lambda _: settings.value.size, range(8))), flush=True)
+            os._exit(0)
+        os.wait()
+    """
+    assert "{2}" == run(program)
+
+
 def test_an_idle_child_keeps_its_settings_current(run):
     """Its first call may come during an outage, when it is too late to catch up."""
     program = """

@@ -1,13 +1,10 @@
 """For Flask, Django and others: `app.wsgi_app = plugins.wsgi.registered(app.wsgi_app, "order", port=8080)`."""
 
 import atexit
-import importlib
 import logging
 import os
-import signal
-import sys
 from contextlib import ExitStack
-from typing import Any, TypeVar, Unpack
+from typing import TypeVar, Unpack
 
 import raftreg.client.uwsgi_hooks as uwsgi_hooks
 from raftreg.client.blocks import entered_on_loop
@@ -64,25 +61,7 @@ def registered(
         registration.start()
         # With `--preload`, gunicorn has installed its signal handlers by the first fork.
         os.register_at_fork(after_in_parent=stopping.come_first)
-        os.register_at_fork(after_in_parent=_let_master_run_greenlets)
     return app
-
-
-def _let_master_run_greenlets() -> None:
-    """Make gunicorn's master wait for signals in one of gevent's queues.
-
-    The master creates its queue before a preloaded application patches. Waiting in that one would block all
-    greenlets, including the client's loop.
-    """
-    if not is_patched_by_gevent("threading"):
-        return
-    # In the master, this handler is a method of gunicorn's arbiter. Other handlers lack these attributes.
-    arbiter: Any = getattr(signal.getsignal(signal.SIGHUP), "__self__", None)
-    signals: Any = getattr(arbiter, "SIG_QUEUE", None)
-    if isinstance(signals, sys.modules["gevent.monkey"].get_original("queue", "SimpleQueue")):
-        arbiter.SIG_QUEUE = importlib.import_module("gevent.queue").Queue()
-        while not signals.empty():
-            arbiter.SIG_QUEUE.put_nowait(signals.get_nowait())
 
 
 class _Registration:
