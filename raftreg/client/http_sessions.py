@@ -1,6 +1,7 @@
 """The aiohttp sessions of `AsyncClient.http`."""
 
 import asyncio
+import logging
 import ssl
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
@@ -11,6 +12,7 @@ from typing import Any, Final, Literal, NamedTuple, cast
 
 import aiohttp
 from aiohttp import ClientHandlerType, ClientRequest, ClientResponse
+from aiohttp.abc import AbstractCookieJar
 from aiohttp.base_protocol import BaseProtocol
 from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
@@ -23,6 +25,8 @@ from raftreg.client.load_balancing import least_latency, random, round_robin, we
 from raftreg.client.loop_thread import is_on_shared_loop
 from raftreg.client.records import ServiceInstance
 from raftreg.client.retries import SAFE_METHODS, AttemptFailure, HttpAttempts
+
+log = logging.getLogger("raftreg.client")
 
 _PLACEHOLDER_HOST: Final = "instance"  # a service's name need not be a valid host name
 _SMALL_BODY_MAX: Final = 1 << 20
@@ -203,6 +207,10 @@ def _keep_redirect_in_service(
 class _SharedCookieJar(aiohttp.CookieJar):
     """Neither replaces nor stores a request's own cookies, which may belong to one user of the application."""
 
+    def __init__(self, on_store: Callable[[], None] = lambda: None) -> None:
+        super().__init__()
+        self._on_store = on_store
+
     def filter_cookies(self, request_url: URL = URL()) -> BaseCookie[str]:  # noqa: B008  # URL is immutable.
         cookies = super().filter_cookies(request_url)
         for name in _current_request.get().cookie_names:
@@ -213,6 +221,8 @@ class _SharedCookieJar(aiohttp.CookieJar):
         own_names = _current_request.get().cookie_names
         shared = [header for header in headers if _cookie_name(header) not in own_names]
         super().update_cookies_from_headers(shared, response_url)
+        if shared:
+            self._on_store()
 
 
 def _cookie_name(cookie: str) -> str:
@@ -283,9 +293,15 @@ class ServiceSessions:
         # Sessions are cached for their cookies and default headers.
         self._permanent: dict[Hashable, _BalancedSession] = {}
         self._recent: dict[Hashable, _BalancedSession] = {}  # least recently used first
+        self._warned_services: set[str] = set()
 
     def get(
-        self, lookups: Lookups, balancer: Balancer, identity: MeshIdentity | None, *, keep_cookies: bool
+        self,
+        lookups: Lookups,
+        balancer: Balancer,
+        identity: MeshIdentity | None,
+        *,
+        keep_cookies: bool | None,
     ) -> aiohttp.ClientSession:
         # Other arguments may be new in each call, as `consistent_hash(user)` is.
         is_permanent = balancer.by in (round_robin, random, weighted, least_latency) and not balancer.prefer
@@ -317,7 +333,12 @@ class ServiceSessions:
             await connector.close()
 
     def _create(
-        self, lookups: Lookups, balancer: Balancer, identity: MeshIdentity | None, *, keep_cookies: bool
+        self,
+        lookups: Lookups,
+        balancer: Balancer,
+        identity: MeshIdentity | None,
+        *,
+        keep_cookies: bool | None,
     ) -> _BalancedSession:
         service = balancer.service
         tls = None
@@ -334,7 +355,7 @@ class ServiceSessions:
             f"{'http' if tls is None else 'https'}://{_PLACEHOLDER_HOST}",
             connector=self._connectors[service],
             connector_owner=False,
-            cookie_jar=_SharedCookieJar() if keep_cookies else aiohttp.DummyCookieJar(),
+            cookie_jar=self._cookie_jar(service, keep_cookies=keep_cookies),
             middlewares=(_BalancingMiddleware(service, partial(_choose, lookups, balancer), tls),),
             response_class=_Response,
             timeout=_TIMEOUT,
@@ -342,6 +363,22 @@ class ServiceSessions:
         # aiohttp's own retry would ignore the budget, and send a PUT or DELETE to a second instance.
         session._retry_connection = False
         return session
+
+    def _cookie_jar(self, service: str, *, keep_cookies: bool | None) -> AbstractCookieJar:
+        if (
+            keep_cookies is None
+        ):  # Earlier releases kept cookies, and a program may rely on that to stay logged in.
+            return _SharedCookieJar(on_store=partial(self._warn_of_cookie, service))
+        return _SharedCookieJar() if keep_cookies else aiohttp.DummyCookieJar()
+
+    def _warn_of_cookie(self, service: str) -> None:
+        if service not in self._warned_services:
+            self._warned_services.add(service)
+            log.warning(
+                "The service %r has set a cookie, which `http` now sends for all callers in this program. If they act "
+                "for different users, pass `keep_cookies=False`. Otherwise pass `keep_cookies=True`.",
+                service,
+            )
 
 
 async def _choose(lookups: Lookups, balancer: Balancer, tried: _Tried) -> ChosenInstance:

@@ -376,12 +376,13 @@ class Client(Blocking):
         by: Picker = round_robin,
         prefer: Mapping[str, str] | None = None,
         identity: MeshIdentity | None = None,
-        keep_cookies: bool = True,
+        keep_cookies: bool | None = None,
     ) -> HttpSession:
         """Return an HTTP session that balances requests over a service's instances. Pass paths as URLs.
 
         A failed request is retried at another instance if that is safe. With `identity`, requests use mutual TLS.
-        All callers share the session, and with `keep_cookies` the cookies that it receives. It closes with this client.
+        All callers share the session, which closes with this client. Unless `keep_cookies` is False, they also share
+        the cookies that it receives. If it is None, the first such cookie causes a warning.
         """
         balancer = Balancer(service, tag, by, prefer or {})
         check_identity(identity)

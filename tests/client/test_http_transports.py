@@ -670,3 +670,12 @@ async def test_a_request_from_a_middleware_does_not_affect_the_outer_request(ser
             async with http.get(target, cookies={"user": "7"}, middlewares=[fetch_token]) as response:
                 assert 200 == response.status
         assert [] == list(http.cookie_jar)
+
+
+@pytest.mark.parametrize(("options", "warnings"), [({}, 1), ({"keep_cookies": True}, 0)])
+def test_http_warns_once_if_it_keeps_a_cookie_unasked(service, node, caplog, options, warnings):
+    service.add(renews_cookie)
+    with Client(node.address) as registry:
+        registry.http(service.name, **options).get("/?login=7")
+        assert "7" == registry.http(service.name, **options).get("/").text
+    assert warnings == caplog.text.count("keep_cookies=False")
