@@ -23,7 +23,6 @@ _LATENCY_DECAY_S: Final = 5.0  # a call that was 1,000 times slower than usual i
 _LATENCY_MIN_S: Final = 1e-6  # so that calls in progress count before any latency is measured
 _FAILURE_PENALTY_MAX_S: Final = 1.0
 _USUAL_LATENCY_WEIGHT: Final = 0.1  # the weight of the newest call in the service's average
-_ASSUMED_LATENCY_S: Final = 0.5  # stands for that average until a call has succeeded
 _TIMEOUT_MIN_S: Final = 0.04  # an earlier cancellation is not taken for a timeout
 
 _RETRY_SHARE: Final = 0.2
@@ -183,7 +182,7 @@ class Calls:
 
     def cancel(self, instance: ServiceInstance, began: float) -> None:
         """End a cancelled call. Timeouts arrive as cancellations, so an overdue call counts as a failure."""
-        usual_s = _ASSUMED_LATENCY_S if self._usual_latency_s is None else self._usual_latency_s
+        usual_s = self._usual_latency_s or 0.0  # If the preferred instance hangs, no call has succeeded yet.
         is_overdue = self.clock.now() - began > max(usual_s, _TIMEOUT_MIN_S)
         self.end(instance, began, succeeded=False if is_overdue else None)
 

@@ -114,6 +114,14 @@ def test_a_cancelled_call_is_a_failure_only_if_it_was_overdue(calls, cancelled_a
     assert is_ejected == calls.is_ejected(ONES[0])
 
 
+def test_short_timeouts_eject_an_instance_before_any_call_has_succeeded(calls):
+    for _ in range(5):
+        began = calls.begin(ONES[0])
+        calls.clock.time += 0.1
+        calls.cancel(ONES[0], began)
+    assert calls.is_ejected(ONES[0])
+
+
 def test_least_latency_avoids_an_instance_that_has_never_responded(calls):
     hanging_calls = 0
     for _ in range(200):
