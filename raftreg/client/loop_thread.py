@@ -85,6 +85,28 @@ class _BlockingCall(Generic[T]):
         self._waiter.wake()
 
 
+def _create_loop() -> GeventAwareLoop:
+    """Create a loop without asyncio's debug message. A log handler that reads a setting would need this loop."""
+
+    def is_other_message(record: logging.LogRecord) -> bool:
+        return record.module != "selector_events" or record.funcName != "__init__"
+
+    asyncio_log = logging.getLogger("asyncio")
+    asyncio_log.addFilter(is_other_message)
+    try:
+        return GeventAwareLoop()
+    finally:
+        asyncio_log.removeFilter(is_other_message)
+
+
+def _warn_if_greenlets_do_not_run() -> None:
+    if is_patched_by_gevent("threading") and uwsgi_hooks.blocks_greenlets():
+        log.warning(
+            "gevent has patched threads, but uWSGI runs no greenlets in an idle worker. The client then sends no "
+            "heartbeats and misses changes. Set uWSGI's option `gevent`, or remove `monkey.patch_all()`."
+        )
+
+
 class LoopThread:
     """Runs coroutines on the background loop for other threads."""
 
@@ -93,7 +115,7 @@ class LoopThread:
 
     def __init__(self) -> None:
         check_gevent_patches()
-        self._loop = GeventAwareLoop()
+        self._loop = _create_loop()
         self._executor_threads = ThreadGroup()
         self._loop.set_default_executor(DaemonExecutor(self._executor_threads))
         self._closing: set[Callable[[], Coroutine[Any, Any, None]]] = set()
@@ -119,11 +141,6 @@ class LoopThread:
         """Run the loop in a new thread."""
         _subscribe_to_gevent()
         self.is_greenlet = is_patched_by_gevent("threading")
-        if self.is_greenlet and uwsgi_hooks.blocks_greenlets():
-            log.warning(
-                "gevent has patched threads, but uWSGI runs no greenlets in an idle worker. The client then sends no "
-                "heartbeats and misses changes. Set uWSGI's option `gevent`, or remove `monkey.patch_all()`."
-            )
         self._hidden_loop = HiddenLoop(self._loop)
         self._thread = threading.Thread(target=self._run_loop, name="raftreg client", daemon=True)
         self._thread.start()
@@ -236,6 +253,7 @@ class _Process:
         with self.lock:
             if self.loop_thread is None:
                 self.loop_thread = LoopThread()
+                _warn_if_greenlets_do_not_run()
             return self.loop_thread
 
 
@@ -355,6 +373,7 @@ def _pause_while_gevent_patches(event: object) -> None:
         _pause_loop()
     elif isinstance(event, events.GeventDidPatchAllEvent):
         _after_in_parent()
+        _warn_if_greenlets_do_not_run()
 
 
 def _at_exit() -> None:

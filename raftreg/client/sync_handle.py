@@ -1,7 +1,6 @@
 """Ties the asynchronous client inside a `Client` to the background loop of the current process."""
 
 import _thread
-import asyncio
 import os
 import sys
 import threading
@@ -17,8 +16,8 @@ from raftreg.client.threads import block_sigterm, sigterm_unblocked
 
 _CATCH_UP_S: Final = 1.0  # how long the first use after a fork waits for current data
 _POLL_S: Final = 0.005
-# A child first sets itself up as if it had no other thread. Celery's close all descriptors, or replace the locks of
-# `logging`. So unless the child calls the client earlier, its watches resume only after this time.
+# A child first sets itself up as if it had no other thread. Celery's scheduler, for example, closes all descriptors.
+# So unless the child calls the client earlier, its watches resume only after this time.
 _CHILD_SETUP_S: Final = 1.0
 
 
@@ -46,7 +45,7 @@ class ClientHandle:
             self.move_to(loop_thread)
         restarted_at = self._restarted_at
         if restarted_at is not None and not loop_thread.is_current:
-            loop_thread.run(self._catch_up(restarted_at))
+            self._catch_up(restarted_at)
             self._restarted_at = None
         return self._client
 
@@ -83,14 +82,15 @@ class ClientHandle:
             self._loop_thread.submit(self._client.close())
             self._loop_thread.not_at_exit(self._client._disconnect)
 
-    async def _catch_up(self, restarted_at: float) -> None:
-        """Wait briefly for the restarted watches, so that the first calls see changes since the fork."""
+    def _catch_up(self, restarted_at: float) -> None:
+        """Wait briefly for the restarted watches, so that the first calls see changes since the fork.
+
+        This does not run on the loop, because the caller may be a log handler, whose lock the loop is waiting for.
+        """
         requests = self._client._requests
-        while (waited_s := requests.clock.now() - restarted_at) < _CATCH_UP_S:
-            # Data that is younger than this wait was confirmed after the fork.
-            if all(watch.age < waited_s for watch in requests.watches.health().watches):
-                return
-            await asyncio.sleep(_POLL_S)
+        deadline = restarted_at + _CATCH_UP_S
+        while requests.clock.now() < deadline and not requests.watches.are_confirmed_since(restarted_at):
+            threading.Event().wait(_POLL_S)
 
 
 _handles: weakref.WeakSet[ClientHandle] = weakref.WeakSet()

@@ -72,6 +72,10 @@ class WatchSupervisor:
         """Whether `restart` would start anything."""
         return bool(self._runs)
 
+    def are_confirmed_since(self, moment: float) -> bool:
+        """Return whether a node has confirmed each started watch after this time. Any thread may call this."""
+        return all(state.confirmed_at > moment for state in list(self._runs))
+
     def is_running(self, state: WatchState) -> bool:
         """Return whether the watch was started and has not been stopped."""
         return state in self._runs
