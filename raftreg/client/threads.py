@@ -3,6 +3,7 @@
 import logging
 import os
 import signal
+import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -56,6 +57,14 @@ def sigterm_unblocked() -> Iterator[None]:
             signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
 
 
+def _close_django_connections() -> None:
+    """Django opens database connections for each thread, but closes them only after a request."""
+    connections: Any = getattr(sys.modules.get("django.db"), "connections", None)
+    # Django caches `settings` at its first use of a database. Before that, reading them may fail.
+    if connections is not None and "settings" in vars(connections):
+        connections.close_all()
+
+
 class ThreadGroup:
     """Daemon threads for which a fork waits."""
 
@@ -63,7 +72,13 @@ class ThreadGroup:
         self._threads: WeakSet[threading.Thread] = WeakSet()
 
     def start(self, function: Callable[[], object], name: str) -> None:
-        thread = threading.Thread(target=function, name=name, daemon=True)
+        def run() -> None:
+            try:
+                function()
+            finally:
+                _close_django_connections()
+
+        thread = threading.Thread(target=run, name=name, daemon=True)
         with sigterm_unblocked():
             thread.start()
         self._threads.add(thread)

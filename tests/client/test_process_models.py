@@ -612,3 +612,27 @@ def test_a_child_repeats_a_callback_unless_that_has_forked_it(run, forker, calls
         fork_if("main")
     """
     assert calls == run(program, first=IMPATIENT_FORK)
+
+
+def test_ready_and_callbacks_leave_no_connection_to_djangos_database(run, tmp_path):
+    program = f"""
+        from django.conf import settings
+        from django.db import connections
+        database = dict(ENGINE="django.db.backends.sqlite3", NAME="{tmp_path}/db")
+        settings.configure(DATABASES=dict(default=database))
+        used = []
+        def query(*values):
+            connections["default"].cursor().execute("SELECT 1")
+            used.append(connections["default"])
+            return True
+        with (
+            socket.create_server(("127.0.0.1", 0)) as server,
+            Client() as registry,
+            registry.on_change("order", query),
+            registry.registered("database", port=server.getsockname()[1], drain=0, ready=query),
+        ):
+            wait_for(lambda: len(used) >= 2)
+        wait_for(lambda: not any(one.connection for one in used))
+        print("closed")
+    """
+    assert "closed" == run(program)
