@@ -101,7 +101,7 @@ def _handles_with_watches() -> list[ClientHandle]:
     return [handle for handle in _handles if handle._client._requests.watches.has_watches]
 
 
-def _resume_in_uwsgi_worker() -> None:
+def _resume_in_uwsgi_child() -> None:
     """Catch up before the first request. A master that gevent has patched follows nothing, so its data is old."""
     for handle in _handles_with_watches():
         handle.client()
@@ -131,4 +131,4 @@ def _resume_later(handles: list[ClientHandle], timer: "threading.Lock") -> None:
 
 os.register_at_fork(after_in_child=_resume_watches)
 if uwsgi_hooks.is_active() and not uwsgi_hooks.is_worker():
-    uwsgi_hooks.at_worker_start(_resume_in_uwsgi_worker)
+    uwsgi_hooks.at_child_start(_resume_in_uwsgi_child)

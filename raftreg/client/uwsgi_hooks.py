@@ -66,11 +66,16 @@ def at_worker_start(hook: _Hook) -> None:
         if is_worker():  # and not a mule or the spooler
             hook()
 
+    at_child_start(call_in_worker)
+
+
+def at_child_start(hook: _Hook) -> None:
+    """Call a function in each worker, mule and spooler that is forked from this process."""
     # Importing uwsgidecorators replaces the hook, so that must happen first. It needs a master process.
     uwsgi = sys.modules["uwsgi"]
     if not hasattr(uwsgi, "post_fork_hook") and uwsgi.masterpid() and find_spec("uwsgidecorators"):
         import_module("uwsgidecorators")
-    _append_hook("post_fork_hook", call_in_worker)
+    _append_hook("post_fork_hook", hook)
 
 
 def at_worker_exit(hook: _Hook) -> None:

@@ -327,3 +327,22 @@ def test_the_new_worker_of_a_patched_master_begins_with_current_settings(command
         os.kill(worker, signal.SIGKILL)
         eventually(lambda: not is_alive(worker))
         assert 1 == describe(port)["limit"]
+
+
+MULE_APPLICATION = """
+import uwsgi
+from django_shop import application, registry, settings
+
+settings.on_change(lambda value: registry.kv.put(f"mule-{uwsgi.mule_id()}-saw-{value.limit}", "yes"))
+"""
+
+
+@needs_uwsgi
+def test_callbacks_continue_in_a_mule_of_uwsgi(node, registry, tmp_path):
+    port = free_port()
+    (tmp_path / "django_mule.py").write_text(MULE_APPLICATION)
+    command = UWSGI.replace("django_shop", "django_mule --mule").format(port=port)
+    with running(command, tmp_path, node, SERVICE="mule", PORT=str(port)):
+        workers_that_see(0, port, 2)
+        registry.kv.put("mule/limit", "1")
+        eventually(lambda: registry.kv.get("mule-1-saw-1"))
