@@ -346,3 +346,4 @@ def test_callbacks_continue_in_a_mule_of_uwsgi(node, registry, tmp_path):
         workers_that_see(0, port, 2)
         registry.kv.put("mule/limit", "1")
         eventually(lambda: registry.kv.get("mule-1-saw-1"))
+    assert registry.kv.get("mule-1-saw-0") is None, "the master has handled the first value"

@@ -616,10 +616,12 @@ def test_a_child_repeats_a_callback_unless_that_has_forked_it(run, forker, calls
 
 def test_ready_and_callbacks_leave_no_connection_to_djangos_database(run, tmp_path):
     program = f"""
+        import django
         from django.conf import settings
         from django.db import connections
         database = dict(ENGINE="django.db.backends.sqlite3", NAME="{tmp_path}/db")
         settings.configure(DATABASES=dict(default=database))
+        django.setup()
         used = []
         def query(*values):
             connections["default"].cursor().execute("SELECT 1")
