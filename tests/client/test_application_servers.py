@@ -162,6 +162,15 @@ def test_preloaded_application_works_whenever_gevent_patches(patch, node, regist
     assert "Traceback" not in capfd.readouterr().err
 
 
+@pytest.mark.parametrize(("option", "warnings"), [("--preload", 1), ("", 0)])
+def test_plugin_warns_if_ready_runs_in_the_master(option, warnings, node, tmp_path, capfd):
+    port = free_port()
+    command = f"-m gunicorn {option} -b 127.0.0.1:{port} gevent_shop"
+    with running(command, tmp_path, node, SERVICE=f"ready-{port}", PORT=str(port), PATCH="never"):
+        eventually(lambda: describe(port))
+    assert warnings == capfd.readouterr().err.count("runs in the server's master process")
+
+
 @pytest.mark.parametrize("name", ["gunicorn-sync", "gunicorn-hidden-master", "uvicorn"])
 def test_workers_drain_when_all_processes_get_sigterm(name, node, registry, tmp_path):
     """systemd signals every process, and then the master signals its workers again."""

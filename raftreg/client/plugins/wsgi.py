@@ -3,6 +3,7 @@
 import atexit
 import logging
 import os
+import traceback
 from contextlib import ExitStack
 from typing import TypeVar, Unpack
 
@@ -38,6 +39,12 @@ def registered(
     client = registry or Client()
     options = declare(service, port, options, client._client)
     registration = _Registration(client, service, port, options)
+    if options.get("ready") is not None and _is_registering_master():
+        log.warning(
+            "`ready` of %s runs in the server's master process. Workers would share a connection that it leaves in a "
+            "pool, and read each other's results. Let it use no pool, or load the application in each worker.",
+            service,
+        )
     if uwsgi_hooks.is_worker():
         registration.start()
     elif uwsgi_hooks.starts_workers_on_demand():
@@ -62,6 +69,15 @@ def registered(
         # With `--preload`, gunicorn has installed its signal handlers by the first fork.
         os.register_at_fork(after_in_parent=stopping.come_first)
     return app
+
+
+def _is_registering_master() -> bool:
+    """Return whether this process sends the heartbeats for workers that it is about to fork."""
+    if uwsgi_hooks.is_active():
+        return uwsgi_hooks.starts_workers_on_demand() and not uwsgi_hooks.is_worker()
+    # gunicorn preloads before it sets up anything else, so only the callers reveal it.
+    callers = {frame.f_globals.get("__name__") for frame, _ in traceback.walk_stack(None)}
+    return "gunicorn.arbiter" in callers and "gunicorn.workers.base" not in callers
 
 
 class _Registration:
