@@ -116,6 +116,9 @@ class WorkerGroup(Protocol):
     async def leave(self, *, told: bool) -> AfterWorkerExit:
         """Leave the workers and report what remains. `told` means that a signal caused the exit."""
 
+    async def is_port_foreign(self) -> bool:
+        """Return whether another process of this host listens on the port, and this one does not."""
+
     def close(self) -> None:
         """Allow new workers to join."""
 
@@ -173,6 +176,7 @@ class RegisteredProgram:
         self._pid = os.getpid()  # of the process that enters the block
         self._address = what.address
         self._maybe_registered = False
+        self._is_port_foreign = False
         self.registered = False
 
     @property
@@ -308,6 +312,9 @@ class RegisteredProgram:
 
     async def _renew(self) -> None:
         """Send a heartbeat, and register if the registry does not have the instance or was restored."""
+        # A job worker that merely imports the application must not keep a dead server passing.
+        if self.registered and self._is_port_foreign and not await self._is_listening():
+            self.registered = False
         if self.registered:
             await self._readiness.update()
             await self._beat()
@@ -371,6 +378,7 @@ class RegisteredProgram:
 
     async def _register_listening(self, *, once: bool = False) -> None:
         if not self._finished.is_set():
+            self._is_port_foreign = self._worker is not None and await self._worker.is_port_foreign()
             await self._readiness.update()
         if not self._finished.is_set():  # The program may have left meanwhile.
             stopping.come_first()  # a listening server has installed its signal handlers

@@ -638,3 +638,22 @@ def test_ready_and_callbacks_leave_no_connection_to_djangos_database(run, tmp_pa
         print("closed")
     """
     assert "closed" == run(program)
+
+
+def test_a_process_that_only_imports_the_application_does_not_keep_a_dead_server_passing(run):
+    program = """
+        import logging, multiprocessing
+        from raftreg.client import plugins
+        logging.disable()  # the warning that nothing listens
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            port = listener.getsockname()[1]
+            server = multiprocessing.get_context("fork").Process(target=time.sleep, args=[60])
+            server.start()
+        registry = Client()
+        plugins.wsgi.registered(None, "imported", port=port, ttl=1)
+        wait_for(lambda: registry.lookup("imported"))
+        server.kill()
+        wait_for(lambda: not registry.lookup("imported"))
+        print(registry.lookup("imported").all[0].status)
+    """
+    assert "critical" == run(program)

@@ -65,6 +65,10 @@ class Worker:
         await run_blocking(fcntl.flock, self._file, fcntl.LOCK_SH)
         stopping.has_master = self._gunicorn_worker is not None or await run_blocking(_has_master, self._port)
 
+    async def is_port_foreign(self) -> bool:
+        """Return whether another process of this host listens on the port, and this one does not."""
+        return await run_blocking(_is_port_foreign, self._port)
+
     async def leave(self, *, told: bool) -> AfterWorkerExit:
         """Leave the workers and report what remains. If this was the last one, none can join until `close`."""
         with suppress(OSError):  # On a full disk, the instance at worst stays until its TTL expires.
@@ -184,11 +188,26 @@ def _parent_listens(port: int) -> bool | None:
     if os.getppid() == 0:  # PID 1 of a container
         return False
     try:
-        sockets = _listening_sockets(port)
-        folder = f"/proc/{os.getppid()}/fd"
-        return any(os.readlink(f"{folder}/{name}") in sockets for name in os.listdir(folder))
+        return not _listening_sockets(port).isdisjoint(_open_files(os.getppid()))
     except OSError:
         return None
+
+
+def _is_port_foreign(port: int) -> bool:
+    try:
+        sockets = _listening_sockets(port)
+        return bool(sockets) and sockets.isdisjoint(_open_files(os.getpid()))
+    except OSError:
+        return False
+
+
+def _open_files(pid: int) -> set[str]:
+    """Return the targets of a process's file descriptors. Raises OSError."""
+    files = set()
+    for name in os.listdir(f"/proc/{pid}/fd"):
+        with suppress(FileNotFoundError):  # It was closed meanwhile.
+            files.add(os.readlink(f"/proc/{pid}/fd/{name}"))
+    return files
 
 
 def _listening_sockets(port: int) -> set[str]:
