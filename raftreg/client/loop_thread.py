@@ -45,6 +45,7 @@ T = TypeVar("T")
 _JOIN_S: Final = 1.0
 # How long it waits before that for callbacks and `ready`, which may import modules or connect to a database.
 _APPLICATION_JOIN_S: Final = 5.0
+_PAUSE_S: Final = 3.0  # how long it waits for the loop itself; less than would cost a lock
 
 
 class _BlockingCall(Generic[T]):
@@ -120,6 +121,9 @@ class LoopThread:
         self._loop.set_default_executor(DaemonExecutor(self._executor_threads))
         self._closing: set[Callable[[], Coroutine[Any, Any, None]]] = set()
         self.pid = os.getpid()
+        self._stuck_thread: threading.Thread | None = None  # one that `stop` has given up waiting for
+        self._stops = 0  # A thread may run the loop until this count changes.
+        self._stops_at_start = 0  # the count with which the thread that runs the loop was started
         self.start()
 
     @property
@@ -142,11 +146,18 @@ class LoopThread:
         _subscribe_to_gevent()
         self.is_greenlet = is_patched_by_gevent("threading")
         self._hidden_loop = HiddenLoop(self._loop)
-        self._thread = threading.Thread(target=self._run_loop, name="raftreg client", daemon=True)
+        self._thread = threading.Thread(
+            target=self._run_loop, args=(self._stops, self._stuck_thread), name="raftreg client", daemon=True
+        )
         self._thread.start()
 
-    def _run_loop(self) -> None:
+    def _run_loop(self, stops: int, predecessor: threading.Thread | None) -> None:
         block_sigterm()
+        if predecessor is not None:
+            predecessor.join()
+        if stops != self._stops:
+            return  # The predecessor may have consumed the request to stop.
+        self._stops_at_start = stops
         with self._hidden_loop:
             if self.is_greenlet:
                 self._loop.run_in_greenlet()
@@ -155,9 +166,16 @@ class LoopThread:
 
     def stop(self) -> None:
         """Pause the loop and join its threads. Pending tasks resume after `start`."""
-        self.call_soon(self._loop.stop)
-        self._thread.join()
+        self._stops += 1
+        self.call_soon(self._stop_if_requested)
+        # The loop may be inside a log handler whose lock an earlier fork hook has taken, as loguru's does.
+        self._thread.join(_PAUSE_S)
+        self._stuck_thread = self._thread if self._thread.is_alive() else None
         self._executor_threads.join(_JOIN_S)
+
+    def _stop_if_requested(self) -> None:
+        if self._stops_at_start != self._stops:  # Otherwise the request was meant for an earlier thread.
+            self._loop.stop()
 
     def call_soon(self, function: Callable[[], object]) -> None:
         """Call a function on the loop, before any coroutine that is submitted later."""
@@ -289,18 +307,22 @@ def _before_fork() -> None:
         _pause_loop()
         return
     try:
-        _wait_for_application(_APPLICATION_JOIN_S)  # before the pause, because they may need the loop
+        have_ended = application_threads.join(
+            _APPLICATION_JOIN_S
+        )  # before the pause, since they may need the loop
     finally:
         _pause_loop()  # Python forks even if a signal has interrupted this hook.
-    _wait_for_application(_JOIN_S)  # for one that the loop has started meanwhile
+    # The loop may have started another meanwhile.
+    if not application_threads.join(_JOIN_S) or not have_ended:
+        # This runs after the fork, because another fork hook may hold the lock of a log handler.
+        process.loop_thread.call_soon(_warn_of_running_function)
 
 
-def _wait_for_application(timeout_s: float) -> None:
-    if not application_threads.join(timeout_s):
-        log.warning(
-            "A callback or `ready` still runs while this process forks. If it holds a lock or imports a module, the "
-            "child may hang. Let it return sooner, or load the application in each worker."
-        )
+def _warn_of_running_function() -> None:
+    log.warning(
+        "A callback or `ready` still runs while this process forks. If it holds a lock or imports a module, the "
+        "child may hang. Let it return sooner, or load the application in each worker."
+    )
 
 
 def _pause_loop() -> None:
