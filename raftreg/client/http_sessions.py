@@ -30,7 +30,11 @@ log = logging.getLogger("raftreg.client")
 
 _PLACEHOLDER_HOST: Final = "instance"  # a service's name need not be a valid host name
 _SMALL_BODY_MAX: Final = 1 << 20
-_TIMEOUT: Final = aiohttp.ClientTimeout(total=300.0, sock_connect=1.0)  # the total is aiohttp's default
+_CONNECT_S: Final = 1.0
+_CONNECT_SHARE: Final = 0.25  # of a caller's total timeout, which then suffices for four attempts
+_TIMEOUT: Final = aiohttp.ClientTimeout(
+    total=300.0, sock_connect=_CONNECT_S
+)  # the total is aiohttp's default
 _RECENT_SESSIONS_MAX: Final = 256
 _INSTANCE_CONNECTIONS_MAX: Final = 100  # aiohttp's default for a whole pool
 # Two hanging instances leave connections for the others, and a burst stays well below the usual 1,024 open files.
@@ -236,6 +240,23 @@ def _cookie_names(headers: CIMultiDict[str], cookies: Mapping[str, object]) -> f
     return frozenset(names)
 
 
+def _with_connect_timeout(timeout: object) -> object:
+    """Keep a dead host from using up a request's own timeout, which would leave no time for another instance."""
+    if isinstance(timeout, int | float):
+        timeout = aiohttp.ClientTimeout(total=timeout)
+    if not isinstance(timeout, aiohttp.ClientTimeout) or timeout.connect or timeout.sock_connect:
+        return timeout
+    limit_s = timeout.total or timeout.sock_read
+    if not limit_s:
+        return timeout
+    return aiohttp.ClientTimeout(
+        total=timeout.total,
+        sock_read=timeout.sock_read,
+        sock_connect=max(_CONNECT_S, limit_s * _CONNECT_SHARE),
+        ceil_threshold=timeout.ceil_threshold,
+    )
+
+
 class _WithoutFinalizer:
     """Turns off aiohttp's warnings about an unclosed session, and about the subclass that this takes."""
 
@@ -268,6 +289,8 @@ class _BalancedSession(_WithoutFinalizer, aiohttp.ClientSession):
         if options.get("middlewares") is not None:
             # aiohttp would use these instead of the session's, and the request would not be balanced.
             options["middlewares"] = (*options["middlewares"], *self._middlewares)
+        if "timeout" in options:
+            options["timeout"] = _with_connect_timeout(options["timeout"])
         # Both options may be iterators, which can be read only once.
         headers = CIMultiDict(options.pop("headers", None) or ())
         cookies = dict(options.pop("cookies", None) or ())

@@ -679,3 +679,17 @@ def test_http_warns_once_if_it_keeps_a_cookie_unasked(service, node, caplog, opt
         registry.http(service.name, **options).get("/?login=7")
         assert "7" == registry.http(service.name, **options).get("/").text
     assert warnings == caplog.text.count("keep_cookies=False")
+
+
+@pytest.mark.parametrize("timeout", [4, aiohttp.ClientTimeout(total=4)])
+def test_a_request_with_its_own_timeout_leaves_a_dead_host(service, node, timeout):
+    service.add(echoes)
+    with (
+        socket.create_server(("127.0.0.1", 0), backlog=0) as dead,
+        socket.create_connection(
+            dead.getsockname()
+        ),  # This fills the backlog, so Linux ignores other callers.
+        Client(node.address) as registry,
+    ):
+        node.register(service.name, dead.getsockname()[1], Meta={"zone": "a"})
+        assert 200 == registry.http(service.name, prefer={"zone": "a"}).post("/", timeout=timeout).status
