@@ -21,6 +21,10 @@ T = TypeVar("T")
 
 _FALLBACK_S: Final = 0.5  # wait for a node this long before using old data
 _STUCK_S: Final = 15.0  # report the application's code or the disk if it holds up a watch for this long
+_VALIDATION_STUCK: Final = (
+    "The model's validation does not return. Make sure that it cannot block, "
+    "and that it does not import a module whose own import is calling `config`."
+)
 
 
 class CachedWatch:
@@ -52,6 +56,7 @@ class CachedWatch:
         self._wakeup = Wakeup()
         self._subscriptions: set[ChangeSubscription] = set()
         self._iterators = 0
+        self._is_applying = False
         self.state = requests.watches.new_state(subject)
         self.state.on_failure = self._wakeup.notify
         self.state.callback_error = partial(first_callback_error, self._subscriptions)
@@ -169,6 +174,8 @@ class CachedWatch:
         failure = self.state.failure
         if isinstance(failure, RaftregError) and not isinstance(failure, Unavailable):
             return failure.with_traceback(None)
+        if self._is_applying:  # A node has responded, so the network is not to blame.
+            return RaftregError(_VALIDATION_STUCK)
         return Unavailable(self.state.subject, timeout_s, tuple(self._rows.request.tries.values()))
 
     async def _accept(self, reply: Reply, latest_when_sent: Reply | None) -> None:
@@ -196,10 +203,12 @@ class CachedWatch:
     async def _apply_rows(self) -> None:
         rows = self._rows.rows
         if rows is not self._applied:
-            with self._reporting_if_stuck(
-                "The model's validation does not return. Make sure that it cannot block."
-            ):
-                await self._apply(rows)
+            self._is_applying = True
+            try:
+                with self._reporting_if_stuck(_VALIDATION_STUCK):
+                    await self._apply(rows)
+            finally:
+                self._is_applying = False
             self._applied = rows
             for subscription in list(self._subscriptions):
                 subscription._notify()

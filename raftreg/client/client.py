@@ -274,8 +274,10 @@ class AsyncClient:
         If no node is reachable, the disk cache is used, or else the defaults. With `instance`, the
         ID of this program's service instance, the settings also follow the rollouts that choose it.
         """
+        return await self._follow(FollowedSettings(self._requests, self._disk_cache, prefix, model, instance))
+
+    async def _follow(self, settings: FollowedSettings[T]) -> FollowedSettings[T]:
         self._requests.require_loop()
-        settings = FollowedSettings(self._requests, self._disk_cache, prefix, model, instance)
         still_open = [other for other in self._config_watches if not other._is_closed]
         self._config_watches = [*still_open, settings]
         await settings.begin(self._timeout_s)

@@ -74,6 +74,7 @@ class FollowedSettings(Generic[T]):
         self._watches = requests.watches
         self._instance = instance
         self._is_closed = False
+        self._has_tried_defaults = False
         self._parameters: dict[str, object] = {"recurse": True, "instance": instance} | self._confirmation()
         path = "/v1/kv/" if instance is None else "/v1/raftreg/kv/value/"
         request = RegistryRequest("GET", path + prefix, self._parameters, accept=(200, 404))
@@ -120,8 +121,9 @@ class FollowedSettings(Generic[T]):
 
     async def begin(self, timeout_s: float) -> None:
         """Start watching, and wait for the first values. Raises InvalidSettings if a required one is missing."""
-        # This builds the defaults. The model's constructor may block, or use the synchronous client.
-        await run_blocking(self._settings.update, [])
+        if not self._has_tried_defaults:
+            # The model's constructor may block, or use the synchronous client.
+            await run_blocking(self._build_defaults)
         if self._settings.has_value:
             self._watch.state.consequence = "The settings use their defaults."
         self._watches.start(self._watch.state, self._watch.follow)
@@ -131,6 +133,10 @@ class FollowedSettings(Generic[T]):
         except BaseException:
             await self.close()
             raise
+
+    def _build_defaults(self) -> None:
+        self._settings.update([])
+        self._has_tried_defaults = True
 
     async def _load(self, timeout_s: float) -> None:
         """Wait for the first response. Fall back to the disk cache, then to the defaults."""

@@ -342,7 +342,11 @@ class Client(Blocking):
 
     def config(self, prefix: str, model: type[T], *, instance: str | None = None) -> BlockingSettings[T]:
         """Return live settings, built from the keys under the prefix. See `AsyncClient.config`."""
-        settings = shared_loop_thread().run(self._wrapped().config(prefix, model, instance=instance))
+        client = self._wrapped()
+        settings = FollowedSettings(client._requests, client._disk_cache, prefix, model, instance)
+        # The caller may be importing a package that the model imports too, which would block any other thread.
+        settings._build_defaults()
+        shared_loop_thread().run(client._follow(settings))
         return BlockingSettings(self._handle, settings)
 
     def identity(self, service: str) -> MeshIdentity:

@@ -657,3 +657,33 @@ def test_a_process_that_only_imports_the_application_does_not_keep_a_dead_server
         print(registry.lookup("imported").all[0].status)
     """
     assert "critical" == run(program)
+
+
+SELF_IMPORTING_MODULE = """
+import dataclasses
+from raftreg.client import Client
+
+@dataclasses.dataclass
+class Settings:
+    size: int = 0
+    def __post_init__(self):
+        import shop
+
+settings = Client(timeout=2).config({prefix!r}, Settings)
+"""
+
+
+@pytest.mark.parametrize("has_key", [False, True])
+def test_a_model_that_imports_its_own_module_starts_or_names_the_cause(run, node, tmp_path, has_key):
+    prefix = f"self-import-{has_key}/"
+    (tmp_path / "shop.py").write_text(SELF_IMPORTING_MODULE.format(prefix=prefix))
+    if has_key:
+        node.put(f"/v1/kv/{prefix}size", 2)
+    program = f"""
+        import logging
+        logging.basicConfig(stream=sys.stdout)
+        sys.path.append("{tmp_path}")
+        signal.alarm(30)
+        import shop
+    """
+    assert has_key == ("does not import a module" in run(program))
