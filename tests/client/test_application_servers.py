@@ -356,3 +356,12 @@ def test_callbacks_continue_in_a_mule_of_uwsgi(node, registry, tmp_path):
         registry.kv.put("mule/limit", "1")
         eventually(lambda: registry.kv.get("mule-1-saw-1"))
     assert registry.kv.get("mule-1-saw-0") is None, "the master has handled the first value"
+
+
+def test_gunicorn_deregisters_if_the_application_fails_to_load_after_the_plugin(node, registry, tmp_path):
+    port = free_port()
+    (tmp_path / "django_broken.py").write_text("import django_shop; raise ImportError")
+    command = f"-m gunicorn -b 127.0.0.1:{port} django_broken"
+    with running(command, tmp_path, node, SERVICE="broken", PORT=str(port)) as server:
+        assert 3 == server.wait(60)  # gunicorn's exit code for a worker that failed to boot
+    assert not registry.lookup("broken").all

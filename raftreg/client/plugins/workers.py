@@ -82,7 +82,9 @@ class Worker:
         clock = SystemClock()
         deadline = clock.now() + _SUCCESSOR_WAIT_S
         while self._is_alone():
-            if self.is_server_stopping:
+            # gunicorn stops if a worker cannot load the application.
+            has_failed_to_load = not told and not getattr(self._gunicorn_worker, "booted", True)
+            if self.is_server_stopping or has_failed_to_load:
                 return AfterWorkerExit.NOTHING
             parent_listens = _parent_listens(self._port)
             if self._is_replaced_by_gunicorn(parent_listens):
