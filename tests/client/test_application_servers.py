@@ -338,24 +338,28 @@ def test_the_new_worker_of_a_patched_master_begins_with_current_settings(command
         assert 1 == describe(port)["limit"]
 
 
-MULE_APPLICATION = """
-import uwsgi
-from django_shop import application, registry, settings
+REPORTING_APPLICATION = """
+import os
+from django_shop import SERVICE, application, registry, settings
 
-settings.on_change(lambda value: registry.kv.put(f"mule-{uwsgi.mule_id()}-saw-{value.limit}", "yes"))
+settings.on_change(lambda value: registry.kv.put(f"{SERVICE}-saw-{value.limit}/{os.getpid()}", ""))
 """
 
 
 @needs_uwsgi
-def test_callbacks_continue_in_a_mule_of_uwsgi(node, registry, tmp_path):
+@pytest.mark.parametrize("helper", ["--mule", "--spooler spool"])
+def test_callbacks_continue_in_the_helper_processes_of_uwsgi(helper, node, registry, tmp_path, capfd):
     port = free_port()
-    (tmp_path / "django_mule.py").write_text(MULE_APPLICATION)
-    command = UWSGI.replace("django_shop", "django_mule --mule").format(port=port)
-    with running(command, tmp_path, node, SERVICE="mule", PORT=str(port)):
+    service = f"helper-{port}"
+    (tmp_path / "spool").mkdir()
+    (tmp_path / "django_reporting.py").write_text(REPORTING_APPLICATION)
+    command = UWSGI.replace("django_shop", f"django_reporting {helper}").format(port=port)
+    with running(command, tmp_path, node, SERVICE=service, PORT=str(port)):
         workers_that_see(0, port, 2)
-        registry.kv.put("mule/limit", "1")
-        eventually(lambda: registry.kv.get("mule-1-saw-1"))
-    assert registry.kv.get("mule-1-saw-0") is None, "the master has handled the first value"
+        registry.kv.put(f"{service}/limit", "1")
+        # The processes are the master, two workers and the helper.
+        eventually(lambda: len(registry.kv.list(f"{service}-saw-1/")) == 4)
+    assert "Traceback" not in capfd.readouterr().err
 
 
 def test_gunicorn_deregisters_if_the_application_fails_to_load_after_the_plugin(node, registry, tmp_path):
