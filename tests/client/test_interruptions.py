@@ -5,10 +5,8 @@ import gc
 import inspect
 import itertools
 import json
-import signal
 import socket
 import sys
-import threading
 import time
 from contextlib import suppress
 
@@ -16,7 +14,6 @@ import anyio
 import pytest
 
 from raftreg.client import AsyncClient, Client, LockLost, Put
-from raftreg.client.loop_thread import shared_loop_thread
 from raftreg.client.sync_locks import BlockingLock
 
 
@@ -372,17 +369,23 @@ async def test_a_cancelled_leader_ends_even_if_its_error_does_not_show_the_cance
             await asyncio.create_task(work())
 
 
-def test_a_signal_ends_a_synchronous_call_even_if_it_does_not_interrupt_the_wait():
-    async def signal_own_thread():
-        await asyncio.sleep(0.2)
-        signal.pthread_kill(threading.get_ident(), signal.SIGINT)
-        await asyncio.sleep(10)
-        finished.set()
-
-    finished = threading.Event()
-    with pytest.raises(KeyboardInterrupt):
-        shared_loop_thread().run(signal_own_thread())
-    assert not finished.is_set()
+def test_a_signal_ends_a_synchronous_call_even_if_it_does_not_interrupt_the_wait(run):
+    """This needs a new process, because other tests may have changed signal handlers or masks."""
+    program = """
+        from raftreg.client.loop_thread import shared_loop_thread
+        async def signal_own_thread():
+            await asyncio.sleep(0.2)
+            signal.pthread_kill(threading.get_ident(), signal.SIGINT)
+            await asyncio.sleep(10)
+            print("finished")
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])
+        try:
+            shared_loop_thread().run(signal_own_thread())
+        except KeyboardInterrupt:
+            print("interrupted")
+    """
+    assert "interrupted" == run(program)
 
 
 async def test_a_blocked_event_loop_is_not_reported_as_a_network_failure(node, monkeypatch, caplog):
