@@ -92,6 +92,9 @@ def _create_loop() -> GeventAwareLoop:
     def is_other_message(record: logging.LogRecord) -> bool:
         return record.module != "selector_events" or record.funcName != "__init__"
 
+    # uWSGI's spooler replaces descriptor 0, so the loop must not get it.
+    if (placeholder := os.open(os.devnull, os.O_RDONLY)) != 0:
+        os.close(placeholder)
     asyncio_log = logging.getLogger("asyncio")
     asyncio_log.addFilter(is_other_message)
     try:

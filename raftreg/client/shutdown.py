@@ -39,6 +39,26 @@ class _PreviousHandler(NamedTuple):
     handler: Any  # the loop's `asyncio.Handle`, or else the result of `signal.getsignal`
 
 
+class _Interceptor:
+    """A handler that knows the one it has replaced, because a later handler may wrap it."""
+
+    def __init__(self, owner: "GracefulShutdown", previous: Any) -> None:
+        self._owner = owner
+        self._previous = previous
+
+    def __call__(self, number: int, frame: FrameType | None) -> None:
+        owner = self._owner
+        record = owner._previous_handlers.get(number)
+        is_active = record is not None and record.handler is self._previous
+        if is_active:
+            owner._on_signal(number, frame)  # To pass the signal on, this drops the record.
+        elif callable(self._previous):
+            self._previous(number, frame)
+        else:
+            signal.signal(number, self._previous)
+            signal.raise_signal(number)
+
+
 class GracefulShutdown:
     """Tracks this process's registrations and intercepts its stop signals."""
 
@@ -100,11 +120,11 @@ class GracefulShutdown:
                     self._previous_handlers[number] = _PreviousHandler(loop, loop_handler)
                     loop.add_signal_handler(number, self._on_signal, number)
                 continue
-            if handler in _DEFAULT_HANDLERS or handler == self._on_signal:
+            if handler in _DEFAULT_HANDLERS or isinstance(handler, _Interceptor):
                 continue
             if _is_replaceable(handler, loop) or (without_handler and _is_unhandled(number)):
                 self._previous_handlers[number] = _PreviousHandler(loop=None, handler=handler)
-                signal.signal(number, self._on_signal)
+                signal.signal(number, _Interceptor(self, handler))
 
     def block_for_fork(self) -> None:
         """Hold back the intercepted signals. Python would drop one that reaches the child before `forget` has run."""
@@ -173,7 +193,7 @@ class GracefulShutdown:
             return  # A signal has interrupted the caller, and has restored all handlers.
         loop, handler = previous
         if loop is None:
-            if signal.getsignal(number) == self._on_signal:
+            if isinstance(signal.getsignal(number), _Interceptor):
                 signal.signal(number, handler)
         elif (current := _loop_handler(loop, number)) is not None and current._callback == self._on_signal:
             loop.add_signal_handler(number, handler._callback, *handler._args)

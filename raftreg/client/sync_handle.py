@@ -103,9 +103,6 @@ def _handles_with_watches() -> list[ClientHandle]:
 
 def _resume_in_uwsgi_child() -> None:
     """Catch up before the first request. A master that gevent has patched follows nothing, so its data is old."""
-    if not uwsgi_hooks.is_worker():
-        _resume_watches()  # A new loop could get descriptor 0, which the spooler is about to replace.
-        return
     for handle in _handles_with_watches():
         handle.client()
 

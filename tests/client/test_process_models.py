@@ -687,3 +687,35 @@ def test_a_model_that_imports_its_own_module_starts_or_names_the_cause(run, node
         import shop
     """
     assert has_key == ("does not import a module" in run(program))
+
+
+@pytest.mark.parametrize("is_inside", [True, False])
+def test_sigterm_ends_a_program_whose_later_handler_calls_the_previous_one(run, is_inside):
+    program = f"""
+        def terminate():
+            os.kill(os.getpid(), signal.SIGTERM)
+            time.sleep(10)
+        signal.alarm(20)
+        with (
+            socket.create_server(("127.0.0.1", 0)) as server,
+            Client().registered("chained", port=server.getsockname()[1], drain=0),
+        ):
+            previous = signal.signal(signal.SIGTERM, lambda number, frame: previous(number, frame))
+            if {is_inside}:
+                terminate()
+        terminate()
+    """
+    assert "" == run(program, exit_code=-signal.SIGTERM)
+
+
+def test_the_client_survives_if_a_closed_standard_input_is_replaced(run):
+    """uWSGI's spooler does that after its post-fork hooks."""
+    program = """
+        signal.alarm(20)
+        os.close(0)
+        registry = Client()
+        registry.kv.put(KEY, "1")
+        os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+        print(registry.kv.get(KEY).text)
+    """
+    assert "1" == run(program)
