@@ -143,3 +143,13 @@ async def test_a_call_that_cannot_be_sent_does_not_stay_in_progress(node):
             await channel.unary_unary("/shop.Greeter/Greet")(b"", metadata=[("user", "é")])
         await asyncio.sleep(0.1)
         assert registry._lookups.calls("picky-greeter").load(await registry.pick("picky-greeter")) < 0.01
+
+
+async def test_a_stub_rejects_calls_after_its_channel_is_closed(node):
+    async with greeter(b"a") as port, AsyncClient(node.address) as registry:
+        node.register("closed-greeter", port)
+        async with plugins.grpc.channel("closed-greeter", registry=registry) as channel:
+            greet = channel.unary_unary("/shop.Greeter/Greet")
+            assert b"a" == await greet(b"", timeout=5)
+        with pytest.raises(grpc.aio.UsageError, match="closed"):
+            await greet(b"", timeout=5)

@@ -79,6 +79,7 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
             self._open = _open_insecure_channel
         self._registry = registry or AsyncClient()
         self._owns_registry = registry is None
+        self._is_closed = False
         self._channels: dict[str, Any] = {}  # by host:port
         self._connect_deadlines: dict[str, float] = {}  # by host:port
         self._closing: set[asyncio.Task[None]] = set()
@@ -111,6 +112,7 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
 
     async def close(self, grace: float | None = None) -> None:
         """Close the channel, cancelling the calls that remain after `grace` seconds."""
+        self._is_closed = True
         await self._base.close(grace)
         for task in self._closing:
             task.cancel()
@@ -189,9 +191,8 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
             except asyncio.CancelledError:
                 calls.cancel(instance, began)
                 raise
-            except (
-                Exception
-            ):  # The call was never sent, as with invalid metadata. Its caller gets the same error.
+            except Exception:
+                # The call was never sent, as with invalid metadata. Its caller gets the same error.
                 calls.end(instance, began, succeeded=None)
             else:
                 calls.end(instance, began, succeeded=True)
@@ -224,6 +225,9 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         """Return an instance, preferring one that is connected, and then one that still may."""
         failed: set[str] = set()
         while True:
+            # The lookup would start its watch again, and nothing would close the new channel.
+            if self._is_closed:
+                raise grpc.aio.UsageError("Channel is closed.")
             found = await self._registry.lookup(self._service)
             # This comes before NoInstance is raised, so that a restarted instance gets a new channel.
             self._keep_only({str(one) for one in found})
