@@ -39,12 +39,17 @@ class CachedWatch:
         disk_cache: DiskCache,
         cache_key: str,
         convert: Callable[[list[Row]], object],
+        store_more: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
-        """`convert` raises for rows that `apply` cannot read. It checks those from the disk cache."""
+        """`convert` raises for rows that `apply` cannot read. It checks those from the disk cache.
+
+        `store_more` writes the owner's own entries to that cache, after each response.
+        """
         self._requests = requests
         self._rows = rows
         self._apply = apply
         self._convert = convert
+        self._store_more = store_more
         self._disk_cache = disk_cache
         self._cache_key = cache_key
         # A program with other addresses expects another cluster, and must not take that for a replacement.
@@ -111,13 +116,21 @@ class CachedWatch:
 
         if self.has_data or self._disk_cache.is_used:
             await self._wakeup.until(is_decided, _FALLBACK_S)
-            async with self._updating:
-                if not self.has_data and await self._assume_stored():
-                    await self._apply_rows()
+        if not self.has_data and self._disk_cache.is_used:
+            try:
+                # A validator's thread cannot be cancelled, and must keep the lock until it returns.
+                await asyncio.wait_for(asyncio.shield(self._use_stored()), _STUCK_S)
+            except TimeoutError:
+                raise self._error(_STUCK_S) from None
         if not self.has_data:
             await self._wakeup.until(is_decided, timeout_s)
         if not self.has_data:
             raise self._error(timeout_s)
+
+    async def _use_stored(self) -> None:
+        async with self._updating:
+            if not self.has_data and await self._assume_stored():
+                await self._apply_rows()
 
     async def catch_up(self) -> None:
         """On a new event loop, wait briefly for a response. That loop may end before the watch would get one."""
@@ -246,3 +259,5 @@ class CachedWatch:
             # While some rows are hidden or lost, the others still change, and a restart must not undo that.
             await self._disk_cache.store(self._cache_key, json.dumps(rows).encode())
         self._stored = rows
+        if self._store_more is not None and self.has_data:
+            await self._store_more()

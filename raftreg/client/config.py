@@ -7,6 +7,8 @@ from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 from typing import Any, Final, Generic, TypeVar
 
+import msgspec
+
 from raftreg.client.blocking_queries import FollowedRows, Row, hidden_error, missing_permissions
 from raftreg.client.cached_watch import CachedWatch
 from raftreg.client.disk_cache import DiskCache
@@ -78,15 +80,20 @@ class FollowedSettings(Generic[T]):
         self._parameters: dict[str, object] = {"recurse": True, "instance": instance} | self._confirmation()
         path = "/v1/kv/" if instance is None else "/v1/raftreg/kv/value/"
         request = RegistryRequest("GET", path + prefix, self._parameters, accept=(200, 404))
+        # Instances that share a cache must not load each other's staged values.
+        cache_key = f"config {prefix}" if instance is None else f"staged {instance} {prefix}"
+        settings_model = SettingsModel(model)
+        self._disk_cache = kept
+        self._valid_values_key = f"valid {settings_model.name} {cache_key}"
         self._watch = CachedWatch(
             requests,
             subject=f'configuration under "{prefix}"',
-            rows=_SettingsRows(requests, request, prefix, SettingsModel(model)),
+            rows=_SettingsRows(requests, request, prefix, settings_model),
             apply=self._apply,
             disk_cache=kept,
-            # Instances that share a cache must not load each other's staged values.
-            cache_key=f"config {prefix}" if instance is None else f"staged {instance} {prefix}",
+            cache_key=cache_key,
             convert=lambda rows: [relative_key(entry_of(row), prefix) for row in rows],
+            store_more=self._store_valid_values,
         )
 
     @property
@@ -157,12 +164,31 @@ class FollowedSettings(Generic[T]):
 
     async def _apply(self, rows: list[Row]) -> None:
         # The application's validators may be slow, and must not delay heartbeats.
+        if not self._watch.has_data:
+            await self._load_valid_values()
         await run_blocking(self._settings.update, [entry_of(row) for row in rows])
         # The watch's request shares this dictionary, so its next query reports the outcome.
         self._parameters |= self._confirmation()
         rejected = [f"{key} is not in use: {reason}" for key, reason in self._settings.rejected.items()]
         self._watch.state.invalid_data = "; ".join(rejected) or None
         self._watch.state.consequence = ""
+
+    async def _store_valid_values(self) -> None:
+        """Let a replaced worker survive a bad value as this one does. If it raised, its whole server would stop."""
+        if self._disk_cache.is_used and self._settings.has_value:
+            await self._disk_cache.store(self._valid_values_key, msgspec.json.encode(self._settings.in_use))
+
+    async def _load_valid_values(self) -> None:
+        stored = await self._disk_cache.load(self._valid_values_key)
+        if stored is None:
+            return
+        body, _age_s = stored
+        try:
+            values = msgspec.json.decode(body, type=dict[str, bytes])
+        except msgspec.DecodeError:
+            self._disk_cache.report_damage(self._valid_values_key)
+        else:
+            await run_blocking(self._settings.assume, values)
 
     def _confirmation(self) -> dict[str, object]:
         """Return the parameters that report which values are in use. A rejected value is no evidence for a rollout."""

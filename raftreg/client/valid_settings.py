@@ -57,6 +57,11 @@ class ValidSettings(Generic[T]):
         self.has_value = False  # false while required fields lack a valid value
         self._why_no_value = ""
 
+    @property
+    def in_use(self) -> dict[str, bytes]:
+        """The stored values from which `value` was built, by key."""
+        return {setting.key: setting.stored for setting in self._in_use.values()}
+
     def require_value(self) -> None:
         """Raise InvalidSettings if a program must not start with the keys that it has."""
         if self.has_value and not self._unsupported:
@@ -65,6 +70,14 @@ class ValidSettings(Generic[T]):
         if not self.has_value and self._why_no_value:
             reasons.append(self._why_no_value)
         raise InvalidSettings(self._prefix, self._model.name, tuple(reasons))
+
+    def assume(self, values: dict[str, bytes]) -> None:
+        """Begin with an earlier program's `in_use` as the last valid values, if they suit this model."""
+        settings: _Settings = {}
+        for key, stored in values.items():
+            if fields := self._model.find(relative_key(Entry(key, stored, modify_index=0), self._prefix)):
+                settings |= self._convert(key, stored, fields)
+        self._try(settings)
 
     def update(self, entries: Iterable[Entry]) -> bool:
         """Rebuild the model from all keys under the prefix, and return whether `value` changed.

@@ -669,18 +669,23 @@ class Settings:
     def __post_init__(self):
         import shop
 
-settings = Client(timeout=2).config({prefix!r}, Settings)
+settings = Client(timeout=2, cache_dir={cache_dir!r}).config({prefix!r}, Settings)
 """
 
 
-@pytest.mark.parametrize("has_key", [False, True])
-def test_a_model_that_imports_its_own_module_starts_or_names_the_cause(run, node, tmp_path, has_key):
+@pytest.mark.parametrize(("has_key", "has_cache"), [(False, False), (True, False), (True, True)])
+def test_a_model_that_imports_its_own_module_starts_or_names_the_cause(
+    run, node, tmp_path, has_key, has_cache
+):
     prefix = f"self-import-{has_key}/"
-    (tmp_path / "shop.py").write_text(SELF_IMPORTING_MODULE.format(prefix=prefix))
+    cache_dir = str(tmp_path / "cache") if has_cache else None
+    (tmp_path / "shop.py").write_text(SELF_IMPORTING_MODULE.format(prefix=prefix, cache_dir=cache_dir))
     if has_key:
         node.put(f"/v1/kv/{prefix}size", 2)
     program = f"""
         import logging
+        import raftreg.client.cached_watch as cached_watch
+        cached_watch._STUCK_S = 3
         logging.basicConfig(stream=sys.stdout)
         sys.path.append("{tmp_path}")
         signal.alarm(30)
