@@ -36,6 +36,7 @@ from raftreg.client.kv import AsyncKeyValues
 from raftreg.client.leaders import LeaderFunction, LeaderLock, async_leader
 from raftreg.client.load_balancing import Picker, round_robin
 from raftreg.client.locks import Lock, check_lock_arguments
+from raftreg.client.log_delivery import protect_logger
 from raftreg.client.readiness import ReadyFunction
 from raftreg.client.records import Instances, ServiceInstance
 from raftreg.client.registration import InstanceSpec, RegisteredProgram, WorkerGroup
@@ -45,6 +46,7 @@ from raftreg.client.transport import Requests
 from raftreg.clock import ForkSafeClock
 
 log = logging.getLogger("raftreg.client")
+protect_logger()
 
 P = ParamSpec("P")
 T = TypeVar("T")

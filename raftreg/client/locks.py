@@ -352,10 +352,10 @@ class Lock:
         return entry_of(reply.json()[0]) if reply.status == 200 else Entry(self.key, b"", 0)
 
     def _on_loss(self, reason: str) -> None:
-        self._report_loss(reason)
         assert self._cancellation is not None
         # In the synchronous client, the task has ended with the acquisition, so the cancellation has no effect.
         self._cancellation.request()
+        self._report_loss(reason)
 
     def _report_loss(self, reason: str) -> None:
         text = f"The lock {self.key!r} is lost, and another program may hold it. {reason}"

@@ -4,7 +4,6 @@ The command line shares this module, so it imports neither asyncio nor aiohttp.
 """
 
 import logging
-import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
@@ -46,25 +45,6 @@ class Health:
 
     def __bool__(self) -> bool:
         return self.ok
-
-
-def _handle_without_raising(record: logging.LogRecord) -> None:
-    """Pass a record to the application's handlers. Their failure must not end a watch or keep a deposed leader running.
-
-    For example, Django rejects a handler's database query on any event loop.
-    """
-    try:
-        logging.Logger.handle(log, record)
-    except Exception as error:
-        fallback = logging.StreamHandler(sys.stderr)
-        fallback.setFormatter(
-            logging.Formatter(f"%(message)s (A log handler raised {type(error).__name__}.)")
-        )
-        fallback.handle(record)
-
-
-# All modules of the client share this logger. It cannot be a subclass, since the application may have created it.
-log.handle = _handle_without_raising  # type: ignore[method-assign]
 
 
 def log_recovery(message: str) -> None:

@@ -1,11 +1,14 @@
-"""The application's log handlers may raise, and may read settings."""
+"""The application's log handlers may raise, block, and read settings."""
 
 import asyncio
 import logging
+import threading
 
 import pytest
 
-from raftreg.client import AsyncClient, LockLost
+from raftreg.client import AsyncClient, Client, LockLost, log_delivery
+from raftreg.client.loop_thread import shared_loop_thread
+from tests.client.following import eventually, logged
 
 
 class BrokenHandler(logging.Handler):
@@ -27,6 +30,82 @@ async def test_a_handler_that_raises_does_not_hide_the_loss_of_a_lock(node, monk
     printed = capsys.readouterr().err
     assert "is lost" in printed
     assert "A log handler raised PermissionError" in printed
+
+
+async def test_a_record_factory_that_raises_does_not_hide_the_loss_of_a_lock(node, monkeypatch, caplog):
+    def factory(name, *arguments):
+        if name == "raftreg.client":
+            raise RuntimeError("Working outside of request context.")
+        return logging.LogRecord(name, *arguments)
+
+    async def work(registry):
+        async with registry.lock("lock/broken-factory") as lock:
+            await registry.kv.delete(lock.key)
+            await asyncio.sleep(10)
+
+    monkeypatch.setattr(logging, "_logRecordFactory", factory)
+    async with AsyncClient(node.address) as registry:
+        with pytest.raises(LockLost):
+            await work(registry)
+    assert logged(caplog, "ERROR", "is lost")
+
+
+class BlockedHandler(logging.Handler):
+    def __init__(self):
+        super().__init__()
+        self.messages = []
+        self.unblocked = threading.Event()
+
+    def emit(self, record):
+        self.unblocked.wait(30)
+        self.messages.append(record.getMessage())
+
+
+@pytest.fixture
+def blocked_handler(monkeypatch):
+    handler = BlockedHandler()
+    monkeypatch.setattr(log_delivery.log, "handlers", [handler])
+    yield handler
+    handler.unblocked.set()
+
+
+async def log_numbers(count):
+    for number in range(count):
+        log_delivery.log.warning("%d", number)
+
+
+def test_a_handler_that_blocks_does_not_stop_the_background_loop(node, blocked_handler):
+    with Client(node.address) as registry:
+        shared_loop_thread().run(log_numbers(3))
+        registry.kv.put("blocked-handler", "")
+    assert [] == blocked_handler.messages
+    blocked_handler.unblocked.set()
+    eventually(lambda: blocked_handler.messages == ["0", "1", "2"])
+
+
+def test_a_full_backlog_drops_the_oldest_messages_and_says_so(monkeypatch, blocked_handler):
+    monkeypatch.setattr(log_delivery, "_BACKLOG_MAX", 2)
+    shared_loop_thread().run(log_numbers(10))
+    blocked_handler.unblocked.set()
+    eventually(lambda: blocked_handler.messages[-2:] == ["8", "9"])
+    assert "has dropped" in blocked_handler.messages[-3]
+
+
+def test_a_slow_handler_gets_the_last_message_before_the_program_exits(run):
+    program = """
+        import logging
+        from raftreg.client.loop_thread import shared_loop_thread
+        class Handler(logging.Handler):
+            def emit(self, record):
+                time.sleep(0.2)
+                print(record.getMessage())
+        async def log():
+            logging.getLogger("raftreg.client").warning("first")
+            logging.getLogger("raftreg.client").warning("last")
+        logging.basicConfig(handlers=[Handler()])
+        shared_loop_thread().run(log())
+    """
+    assert ["first", "last"] == run(program).split()
 
 
 @pytest.mark.parametrize("first", ["", "from gevent import monkey; monkey.patch_all()"])
