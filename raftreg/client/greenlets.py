@@ -3,11 +3,10 @@
 import asyncio
 import importlib
 import selectors
-import signal
 import sys
 import threading
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 _HUB_TIMER_S: Final = 60.0  # Without a pending timer, gevent takes a wait for another thread for a deadlock.
 
@@ -39,23 +38,6 @@ def check_gevent_patches() -> None:
             "The synchronous client needs gevent to patch selectors too. "
             "Call `monkey.patch_all()` without `select=False`."
         )
-
-
-def let_gunicorn_master_run_greenlets() -> None:
-    """Make gunicorn's master wait for signals in one of gevent's queues.
-
-    The master creates its queue before a preloaded application patches. Waiting in that one would block all
-    greenlets, including the client's loop.
-    """
-    if not is_patched_by_gevent("threading"):
-        return
-    # In the master, this handler is a method of gunicorn's arbiter. Other handlers lack these attributes.
-    arbiter: Any = getattr(signal.getsignal(signal.SIGHUP), "__self__", None)
-    signals: Any = getattr(arbiter, "SIG_QUEUE", None)
-    if isinstance(signals, sys.modules["gevent.monkey"].get_original("queue", "SimpleQueue")):
-        arbiter.SIG_QUEUE = importlib.import_module("gevent.queue").Queue()
-        while not signals.empty():
-            arbiter.SIG_QUEUE.put_nowait(signals.get_nowait())
 
 
 class GreenletWaiter:

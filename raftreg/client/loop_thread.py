@@ -15,6 +15,8 @@ from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import Future
 from typing import Any, Final, Generic, TypeVar
 
+import raftreg.client.gunicorn_hooks as gunicorn_hooks
+
 # Its fork hooks must be registered first, or the loop's new thread would inherit the signals that they block.
 import raftreg.client.shutdown  # noqa: F401
 import raftreg.client.uwsgi_hooks as uwsgi_hooks
@@ -25,7 +27,6 @@ from raftreg.client.greenlets import (
     check_gevent_patches,
     is_in_greenlet,
     is_patched_by_gevent,
-    let_gunicorn_master_run_greenlets,
 )
 from raftreg.client.threads import (
     DaemonExecutor,
@@ -310,9 +311,8 @@ def _before_fork() -> None:
         _pause_loop()
         return
     try:
-        have_ended = application_threads.join(
-            _APPLICATION_JOIN_S
-        )  # before the pause, since they may need the loop
+        # This comes before the pause, since they may need the loop.
+        have_ended = application_threads.join(_APPLICATION_JOIN_S)
     finally:
         _pause_loop()  # Python forks even if a signal has interrupted this hook.
     # The loop may have started another meanwhile.
@@ -364,7 +364,8 @@ def _after_in_parent() -> None:
             return
         if not process.loop_thread.is_greenlet:
             process.loop_thread.start()
-        let_gunicorn_master_run_greenlets()
+        if is_patched_by_gevent("threading"):
+            gunicorn_hooks.let_master_run_greenlets()
     finally:
         process.lock.release()
 

@@ -14,6 +14,7 @@ from numbers import Real
 from types import TracebackType
 from typing import Any, Final, Protocol, Self
 
+import raftreg.client.ports as ports
 from raftreg.client.blocking_queries import REJECTION_GRACE_S, barrier_request, missing_permissions
 from raftreg.client.blocks import run_to_completion
 from raftreg.client.discovery import Lookups
@@ -119,6 +120,9 @@ class WorkerGroup(Protocol):
     async def is_port_foreign(self) -> bool:
         """Return whether another process of this host listens on the port, and this one does not."""
 
+    async def until_server_stops(self) -> None:
+        """Return if the server is seen to stop, even though this worker has not handled a signal."""
+
     def close(self) -> None:
         """Allow new workers to join."""
 
@@ -172,11 +176,14 @@ class RegisteredProgram:
         self._restores = _RestoreDetector(requests, min(timeout_s, self._interval_s))
         self._finished = asyncio.Event()
         self._heartbeat_task: asyncio.Task[None] | None = None
+        self._server_watch: asyncio.Task[None] | None = None
         self._leaving: asyncio.Task[bool] | None = None
+        self._is_leave_called = False
         self._pid = os.getpid()  # of the process that enters the block
         self._address = what.address
         self._maybe_registered = False
         self._is_port_foreign = False
+        self._is_binding_checked = False
         self.registered = False
 
     @property
@@ -203,6 +210,8 @@ class RegisteredProgram:
         except BaseException:
             await self.__aexit__(None, None, None)
             raise
+        if self._worker is not None and self._leaving is None:
+            self._server_watch = asyncio.create_task(self._leave_with_server(self._worker))
         return self
 
     async def __aexit__(
@@ -219,17 +228,30 @@ class RegisteredProgram:
         """Deregister the instance, then wait for the drain period if the port is still open. Idempotent."""
         if self._pid != os.getpid():
             raise RuntimeError(f"Only the process that registered {self.id} can deregister it.")
-        is_first = self._leaving is None
-        if self._leaving is None:
-            self._leaving = asyncio.create_task(self._deregister(told), name=f"raftreg: {self.id} ends")
-        was_registered = await run_to_completion(self._leaving)
+        is_first = not self._is_leave_called
+        self._is_leave_called = True
+        was_registered = await run_to_completion(self._start_leaving(is_explicit=told))
         # Without a signal, a worker's server has stopped serving already, so there is nothing to drain.
         if is_first and was_registered and (told or self._worker is None):
             await asyncio.sleep(float(self._spec.drain))
 
+    async def _leave_with_server(self, worker: WorkerGroup) -> None:
+        """Deregister without the drain, which follows when this worker gets to handle its signal."""
+        await worker.until_server_stops()
+        self._start_leaving(is_explicit=True)
+
+    def _start_leaving(self, *, is_explicit: bool) -> asyncio.Task[bool]:
+        if self._leaving is None:
+            self._leaving = asyncio.create_task(
+                self._deregister(is_explicit), name=f"raftreg: {self.id} ends"
+            )
+        return self._leaving
+
     async def _deregister(self, is_explicit: bool) -> bool:
         """Deregister unless other workers remain. Return whether the instance was registered."""
         self._finished.set()
+        if self._server_watch is not None:
+            self._server_watch.cancel()
         if self._heartbeat_task is not None:
             # Let a pending registration finish, or it could arrive after the deregistration.
             await asyncio.wait({self._heartbeat_task}, timeout=_DEREGISTER_S)
@@ -379,10 +401,25 @@ class RegisteredProgram:
     async def _register_listening(self, *, once: bool = False) -> None:
         if not self._finished.is_set():
             self._is_port_foreign = self._worker is not None and await self._worker.is_port_foreign()
+            await self._warn_if_unreachable()
             await self._readiness.update()
         if not self._finished.is_set():  # The program may have left meanwhile.
             stopping.come_first()  # a listening server has installed its signal handlers
             await self._register(self._spec.ttl, once=once)
+
+    async def _warn_if_unreachable(self) -> None:
+        """Warn once. This is no reason to stay unregistered, because a proxy or NAT may forward to loopback."""
+        if self._is_binding_checked or not self._address or self._address == _LOOPBACK:
+            return
+        self._is_binding_checked = True
+        if await run_blocking(ports.is_hidden_from, self._address, self._spec.port):
+            log.warning(
+                "%s is registered at %s, but port %d listens only on loopback, so callers may not reach it. "
+                "Let the server listen on that address or on 0.0.0.0.",
+                self._spec.service,
+                self._address,
+                self._spec.port,
+            )
 
     async def _register(self, ttl_s: float, *, once: bool = False) -> None:
         body = json.dumps(self._definition(ttl_s)).encode()

@@ -15,6 +15,8 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, Final, NamedTuple, Protocol
 
+import raftreg.client.gunicorn_hooks as gunicorn_hooks
+
 log = logging.getLogger("raftreg.client")
 
 _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
@@ -68,9 +70,8 @@ class GracefulShutdown:
         self._received_signals: set[int] = set()
         self._is_draining = False
         self._blocked_for_fork: dict[int, set[signal.Signals]] = {}  # by thread
-        self.has_master = (
-            False  # whether this process is a worker that its server's master stops with SIGTERM
-        )
+        # Whether this process is a worker that its server's master stops with SIGTERM.
+        self.has_master = False
 
     @property
     def precedes_server(self) -> bool:
@@ -124,7 +125,7 @@ class GracefulShutdown:
                 continue
             if _is_replaceable(handler, loop) or (without_handler and _is_unhandled(number)):
                 self._previous_handlers[number] = _PreviousHandler(loop=None, handler=handler)
-                signal.signal(number, _Interceptor(self, handler))
+                _set_handler(number, _Interceptor(self, handler))
 
     def block_for_fork(self) -> None:
         """Hold back the intercepted signals. Python would drop one that reaches the child before `forget` has run."""
@@ -194,10 +195,15 @@ class GracefulShutdown:
         loop, handler = previous
         if loop is None:
             if isinstance(signal.getsignal(number), _Interceptor):
-                signal.signal(number, handler)
+                _set_handler(number, handler)
         elif (current := _loop_handler(loop, number)) is not None and current._callback == self._on_signal:
             loop.add_signal_handler(number, handler._callback, *handler._args)
         self._previous_handlers.pop(number, None)
+
+
+def _set_handler(number: int, handler: Any) -> None:
+    signal.signal(number, handler)
+    gunicorn_hooks.restore_restart_flag(number)
 
 
 def _is_replaceable(handler: Any, loop: asyncio.AbstractEventLoop | None) -> bool:

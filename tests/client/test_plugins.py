@@ -139,7 +139,7 @@ def test_replaced_worker_does_not_deregister(monkeypatch, parent_has_port, is_sp
         finally:
             worker.close()
 
-    monkeypatch.setattr(workers, "_parent_listens", lambda port: parent_has_port)
+    monkeypatch.setattr(workers.ports, "parent_listens", lambda port: parent_has_port)
     monkeypatch.setattr(workers.multiprocessing, "parent_process", lambda: is_spawned or None)
     monkeypatch.setattr(GracefulShutdown, "precedes_server", True)
     assert left is asyncio.run(run())
@@ -161,7 +161,7 @@ def test_unknown_parent_gets_time_to_start_another_worker(monkeypatch):
         successor.close()
         return answers
 
-    monkeypatch.setattr(workers, "_parent_listens", lambda port: None)
+    monkeypatch.setattr(workers.ports, "parent_listens", lambda port: None)
     assert [AfterWorkerExit.OTHERS, AfterWorkerExit.NOTHING] == asyncio.run(run())
 
 

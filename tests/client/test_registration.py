@@ -330,3 +330,17 @@ async def test_ready_may_be_asynchronous_only_for_the_async_client(node, registr
         assert "critical" == (await own.lookup("awaited")).all[0].status
     with pytest.raises(TypeError, match="`ready`"), registry.registered("awaited", port=port, ready=ready):
         raise AssertionError("the body must not run")
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+@pytest.mark.parametrize(
+    ("host", "address", "warnings"),
+    [("127.0.0.1", "192.0.2.1", 1), ("0.0.0.0", "192.0.2.1", 0), ("127.0.0.1", "localhost", 0)],
+)
+def test_a_port_that_listens_only_on_loopback_causes_a_warning(registry, caplog, host, address, warnings):
+    with (
+        socket.create_server((host, 0)) as listener,
+        registry.registered("loopback", port=listener.getsockname()[1], address=address, drain=0) as me,
+    ):
+        assert me.registered
+    eventually(lambda: len(logged(caplog, "WARNING", "only on loopback")) == warnings)

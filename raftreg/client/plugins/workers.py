@@ -1,23 +1,25 @@
 """Registers the worker processes of a server as one instance, from the first worker's start to the last one's exit.
 
 Each worker holds a shared lock on a file. A worker that can upgrade it to an exclusive lock on exit is the last.
-The file lists the workers that have left since the latest one joined.
+The file lists the workers that have left since the latest one joined. A second file names their master.
 """
 
 import asyncio
 import fcntl
 import multiprocessing
 import os
-import signal
 import socket
 import tempfile
 import weakref
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final, TypedDict
+from typing import Final, TypedDict
 from urllib.parse import quote
 
+import raftreg.client.gunicorn_hooks as gunicorn_hooks
+import raftreg.client.ports as ports
 from raftreg.client.client import AsyncClient
 from raftreg.client.readiness import ReadyFunction
 from raftreg.client.registration import AfterWorkerExit, InstanceSpec
@@ -25,9 +27,10 @@ from raftreg.client.shutdown import stopping
 from raftreg.client.watch import run_blocking
 from raftreg.clock import SystemClock
 
-_TCP_LISTEN: Final = "0A"  # the LISTEN state in /proc/net/tcp
 _SUCCESSOR_WAIT_S: Final = 0.7  # how long to wait for a replacement worker while the port is open
 _POLL_S: Final = 0.05
+_START_TIME_FIELD: Final = 19  # in /proc/PID/stat, counted from 0 after the name
+_MASTER_POLL_S: Final = 0.25  # a small part of the default drain, during which the other workers still serve
 
 
 class Options(TypedDict, total=False):
@@ -46,7 +49,7 @@ class Options(TypedDict, total=False):
 class Worker:
     """Coordinates this process with the other workers of its server."""
 
-    def __init__(self, service: str, port: int) -> None:
+    def __init__(self, service: str, port: int, address: str | None = None) -> None:
         folder = Path(tempfile.gettempdir()) / f"raftreg-{os.getuid()}"
         folder.mkdir(mode=0o700, exist_ok=True)
         if folder.stat().st_uid != os.getuid():
@@ -54,9 +57,12 @@ class Worker:
         self.is_server_stopping = False  # set where the server reveals it
         self.has_left_gap = False  # whether this worker left the instance registered for a successor
         self._port = port
-        self._file = (folder / f"{quote(service, safe='')[:100]}-{port}.lock").open("a+b", buffering=0)
+        name = "-".join(quote(part, safe="")[:100] for part in (service, address, str(port)) if part)
+        self._started_file = folder / f"{name}.started"
+        self._file = (folder / f"{name}.lock").open("a+b", buffering=0)
         self._file.truncate(0)
-        self._gunicorn_worker = _gunicorn_worker()
+        self._gunicorn_worker = gunicorn_hooks.current_worker()
+        self._master_socket = gunicorn_hooks.MasterSocket.find(self._gunicorn_worker)
         self._siblings_at_start = _siblings()
         _workers.add(self)
 
@@ -67,7 +73,31 @@ class Worker:
 
     async def is_port_foreign(self) -> bool:
         """Return whether another process of this host listens on the port, and this one does not."""
-        return await run_blocking(_is_port_foreign, self._port)
+        return await run_blocking(ports.is_port_foreign, self._port)
+
+    def record_start(self) -> None:
+        """Let later workers of the same master know that the server has started."""
+        with suppress(OSError):  # On a full disk, they behave like the first one.
+            if not self.has_server_started():
+                self._started_file.write_bytes(_master_identity())
+
+    def has_server_started(self) -> bool:
+        """Return whether another worker of the same master has called `record_start`. Requires `enter`."""
+        try:
+            return stopping.has_master and self._started_file.read_bytes() == _master_identity()
+        except OSError:
+            return False
+
+    async def until_server_stops(self) -> None:
+        """Return once gunicorn's master has closed its port. For any other server, wait forever.
+
+        A sync worker handles SIGTERM only when it returns to Python, which a database driver can delay for minutes.
+        """
+        if self._master_socket is None:
+            await asyncio.Event().wait()
+            return
+        while not self._master_socket.is_closed:  # noqa: ASYNC110  # The master sends no notification.
+            await asyncio.sleep(_MASTER_POLL_S)
 
     async def leave(self, *, told: bool) -> AfterWorkerExit:
         """Leave the workers and report what remains. If this was the last one, none can join until `close`."""
@@ -86,23 +116,32 @@ class Worker:
             has_failed_to_load = not told and not getattr(self._gunicorn_worker, "booted", True)
             if self.is_server_stopping or has_failed_to_load:
                 return AfterWorkerExit.NOTHING
-            parent_listens = _parent_listens(self._port)
-            if self._is_replaced_by_gunicorn(parent_listens):
-                return AfterWorkerExit.A_GAP
-            match parent_listens:
-                case False:
-                    return AfterWorkerExit.NOTHING
-                case True if multiprocessing.parent_process() is None:
-                    return AfterWorkerExit.A_GAP  # gunicorn closes its port before it stops its workers
-                case True if told:
-                    return AfterWorkerExit.NOTHING  # uvicorn closes its port after it stops its workers
-                case True if stopping.precedes_server:
-                    return AfterWorkerExit.A_GAP  # this worker reached its request limit
-            if clock.now() >= deadline or not _accepts(self._port):
-                return AfterWorkerExit.NOTHING
+            may_wait = clock.now() < deadline
+            if self._master_socket is not None:
+                remaining = _judge_by_master_socket(self._master_socket, told=told, may_wait=may_wait)
+            else:
+                remaining = self._judge_by_port(told=told, may_wait=may_wait)
+            if remaining is not None:
+                return remaining
             fcntl.flock(self._file, fcntl.LOCK_UN)  # A new worker may take it.
             await asyncio.sleep(_POLL_S)
         return AfterWorkerExit.OTHERS
+
+    def _judge_by_port(self, *, told: bool, may_wait: bool) -> AfterWorkerExit | None:
+        """Return what follows the last worker, or None if it is too early to tell."""
+        parent_listens = ports.parent_listens(self._port)
+        if self._is_replaced_by_gunicorn(parent_listens):
+            return AfterWorkerExit.A_GAP
+        match parent_listens:
+            case False:
+                return AfterWorkerExit.NOTHING
+            case True if multiprocessing.parent_process() is None:
+                return AfterWorkerExit.A_GAP  # A forking master that still listens replaces this worker.
+            case True if told:
+                return AfterWorkerExit.NOTHING  # uvicorn closes its port after it stops its workers
+            case True if stopping.precedes_server:
+                return AfterWorkerExit.A_GAP  # this worker reached its request limit
+        return None if may_wait and _accepts(self._port) else AfterWorkerExit.NOTHING
 
     def _is_replaced_by_gunicorn(self, parent_listens: bool | None) -> bool:
         """Recognize a replacement where the master's socket is hidden (`--user`) or absent (`--reuse-port`)."""
@@ -147,10 +186,15 @@ async def registered_worker(
 ) -> AsyncIterator[Worker]:
     """Keep the server registered while this worker runs. Creates a client if `registry` is None."""
     client = registry or AsyncClient()
-    worker = Worker(service, port)
+    spec = InstanceSpec(service, port, **options)
+    worker = Worker(spec.service, port, spec.address)
     try:
         await worker.enter()
-        async with client._registered_program(InstanceSpec(service, port, **options), worker):
+        if worker.has_server_started():
+            # gunicorn and uvicorn stop all workers if a new one raises, which would make a registry outage their own.
+            spec = replace(spec, required=False)
+        async with client._registered_program(spec, worker):
+            worker.record_start()
             yield worker
     finally:
         worker.close()
@@ -158,17 +202,22 @@ async def registered_worker(
             await client.close()
 
 
+def _judge_by_master_socket(
+    master_socket: gunicorn_hooks.MasterSocket, *, told: bool, may_wait: bool
+) -> AfterWorkerExit | None:
+    """Return what follows gunicorn's last worker, or None if it is too early to tell."""
+    if master_socket.is_closed:
+        return AfterWorkerExit.NOTHING
+    if told and may_wait:
+        return None  # systemd signals all processes at once, and the master may not have reacted yet.
+    return AfterWorkerExit.A_GAP
+
+
 def _accepts(port: int) -> bool:
     """Return whether a local process listens on the port. Blocking, since no thread can start during exit."""
     with socket.socket() as probe:
         probe.settimeout(0.2)
         return probe.connect_ex(("127.0.0.1", port)) == 0
-
-
-def _gunicorn_worker() -> Any:
-    """Return gunicorn's object for this worker process, or None. The handler of SIGUSR1 is one of its methods."""
-    owner = getattr(signal.getsignal(signal.SIGUSR1), "__self__", None)
-    return owner if getattr(owner, "ppid", None) == os.getppid() else None
 
 
 def _siblings() -> set[bytes]:
@@ -182,44 +231,15 @@ def _siblings() -> set[bytes]:
 
 def _has_master(port: int) -> bool:
     """Return whether this process is a worker of a server. uvicorn starts its workers before its port listens."""
-    return multiprocessing.parent_process() is not None or bool(_parent_listens(port))
+    return multiprocessing.parent_process() is not None or bool(ports.parent_listens(port))
 
 
-def _parent_listens(port: int) -> bool | None:
-    """Return whether the parent process listens on the port, or None if this cannot be found out."""
-    if os.getppid() == 0:  # PID 1 of a container
-        return False
+def _master_identity() -> bytes:
+    """Return the parent's process ID, and its start time if possible. A restarted container uses the same ID."""
+    parent = os.getppid()
     try:
-        return not _listening_sockets(port).isdisjoint(_open_files(os.getppid()))
+        # The process's name comes second, in parentheses, and may contain spaces.
+        _, _, after_name = Path(f"/proc/{parent}/stat").read_bytes().rpartition(b")")
     except OSError:
-        return None
-
-
-def _is_port_foreign(port: int) -> bool:
-    try:
-        sockets = _listening_sockets(port)
-        return bool(sockets) and sockets.isdisjoint(_open_files(os.getpid()))
-    except OSError:
-        return False
-
-
-def _open_files(pid: int) -> set[str]:
-    """Return the targets of a process's file descriptors. Raises OSError."""
-    files = set()
-    for name in os.listdir(f"/proc/{pid}/fd"):
-        with suppress(FileNotFoundError):  # It was closed meanwhile.
-            files.add(os.readlink(f"/proc/{pid}/fd/{name}"))
-    return files
-
-
-def _listening_sockets(port: int) -> set[str]:
-    """Return the sockets that listen on the port, named as in the links of /proc/PID/fd. Raises OSError."""
-    sockets = set()
-    for table in Path("/proc/net").glob("tcp*"):  # A host without IPv6 has no `tcp6`.
-        # The first line has the column titles.
-        for line in table.read_text("ascii").splitlines()[1:]:
-            _slot, local, _remote, state, _queues, _timer, _retries, _uid, _timeout, inode, *_ = line.split()
-            _host, _, hex_port = local.rpartition(":")
-            if state == _TCP_LISTEN and int(hex_port, 16) == port:
-                sockets.add(f"socket:[{inode}]")
-    return sockets
+        return b"%d" % parent
+    return b"%d %s" % (parent, after_name.split()[_START_TIME_FIELD])

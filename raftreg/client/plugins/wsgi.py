@@ -3,10 +3,10 @@
 import atexit
 import logging
 import os
-import traceback
 from contextlib import ExitStack
 from typing import TypeVar, Unpack
 
+import raftreg.client.gunicorn_hooks as gunicorn_hooks
 import raftreg.client.uwsgi_hooks as uwsgi_hooks
 from raftreg.client.blocks import entered_on_loop
 from raftreg.client.greenlets import is_patched_by_gevent
@@ -31,7 +31,7 @@ def registered(
 ) -> App:
     """Keep the server registered until this process exits, and return the application unchanged.
 
-    With gunicorn's `--preload` this runs in the master process, otherwise in each worker.
+    Each worker sends heartbeats. With gunicorn's `--preload` and without `ready`, the master process does instead.
     """
     if not isinstance(registry, Client | None):
         raise TypeError(f"`registry` must be a Client, not {type(registry).__name__}")
@@ -39,15 +39,15 @@ def registered(
     client = registry or Client()
     options = declare(service, port, options, client._client)
     registration = _Registration(client, service, port, options)
-    if options.get("ready") is not None and _is_registering_master():
-        log.warning(
-            "`ready` of %s runs in the server's master process. Workers would share a connection that it leaves in a "
-            "pool, and read each other's results. Let it use no pool, or load the application in each worker.",
-            service,
-        )
+    # `ready` must not run in a master. The workers would share any connection that it leaves in a pool.
+    has_ready = options.get("ready") is not None
     if uwsgi_hooks.is_worker():
         registration.start()
     elif uwsgi_hooks.starts_workers_on_demand():
+        if has_ready:
+            raise ValueError(
+                "`ready` needs a worker to run in. Remove uWSGI's options `cheap` and `idle`, or omit `ready`."
+            )
         if is_patched_by_gevent("threading"):
             log.warning(
                 "%s will turn critical, because gevent has patched uWSGI's master, which then sends no heartbeats. "
@@ -63,21 +63,13 @@ def registered(
             shared_loop_thread().run(program._check_permission())
         # uWSGI ignores exceptions in this hook, so a worker must keep trying instead of raising.
         uwsgi_hooks.at_worker_start(_Registration(client, service, port, options | {"required": False}).start)
+    elif has_ready and gunicorn_hooks.is_preloading():
+        gunicorn_hooks.at_worker_start(registration.start_with_signals)
     else:
-        stopping.come_first(without_handler=True)
-        registration.start()
+        registration.start_with_signals()
         # With `--preload`, gunicorn has installed its signal handlers by the first fork.
-        os.register_at_fork(after_in_parent=stopping.come_first)
+        os.register_at_fork(after_in_parent=registration.after_fork)
     return app
-
-
-def _is_registering_master() -> bool:
-    """Return whether this process sends the heartbeats for workers that it is about to fork."""
-    if uwsgi_hooks.is_active():
-        return uwsgi_hooks.starts_workers_on_demand() and not uwsgi_hooks.is_worker()
-    # gunicorn preloads before it sets up anything else, so only the callers reveal it.
-    callers = {frame.f_globals.get("__name__") for frame, _ in traceback.walk_stack(None)}
-    return "gunicorn.arbiter" in callers and "gunicorn.workers.base" not in callers
 
 
 class _Registration:
@@ -90,6 +82,32 @@ class _Registration:
         self._options = options
         self._cleanup = ExitStack()
         self._worker: Worker | None = None
+        self._has_warned = False
+
+    def start_with_signals(self) -> None:
+        """Like `start`, and deregister before the server handles a stop signal."""
+        stopping.come_first(without_handler=True)
+        self.start()
+
+    def after_fork(self) -> None:
+        """Adapt if this process has turned out to be gunicorn's master."""
+        stopping.come_first()
+        # This happens if a program calls the plugin first, and then starts gunicorn through its Python API.
+        if (
+            self._options.get("ready") is not None
+            and gunicorn_hooks.current_master()
+            and not self._has_warned
+        ):
+            self._has_warned = True
+            # Another fork hook may still hold the lock of a log handler.
+            shared_loop_thread().call_soon(self._warn_of_ready_in_master)
+
+    def _warn_of_ready_in_master(self) -> None:
+        log.warning(
+            "`ready` of %s runs in the server's master process. Workers would share a connection that it leaves in a "
+            "pool, and read each other's results. Call the plugin in the `load` method of your gunicorn application.",
+            self._service,
+        )
 
     def start(self) -> None:
         """Register until this process exits."""

@@ -5,12 +5,14 @@ import time
 
 
 def post_fork(arbiter, worker):
-    list_directory = os.listdir
+    def hiding_master(function):
+        def call(path=".", **options):
+            if str(path).startswith(f"/proc/{arbiter.pid}/fd"):
+                raise PermissionError(path)
+            return function(path, **options)
 
-    def hide_master(path="."):
-        if path == f"/proc/{arbiter.pid}/fd":
-            raise PermissionError(path)
-        return list_directory(path)
+        return call
 
-    os.listdir = hide_master
+    os.listdir = hiding_master(os.listdir)
+    os.readlink = hiding_master(os.readlink)
     time.sleep(1)  # An application that loads faster would join before its predecessor has left.

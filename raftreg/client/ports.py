@@ -1,0 +1,73 @@
+"""Finds out who listens on a TCP port of this host. Without Linux's /proc, the result is "unknown"."""
+
+import os
+import sys
+from contextlib import suppress
+from ipaddress import IPv4Address, IPv6Address, ip_address
+from pathlib import Path
+from typing import Final, NamedTuple
+
+_TCP_LISTEN: Final = "0A"  # the LISTEN state in /proc/net/tcp
+_WORD_DIGITS: Final = 8  # An address is listed as 32-bit words, each in the host's byte order.
+
+
+class _Listener(NamedTuple):
+    name: str  # as in the links of /proc/PID/fd
+    address: IPv4Address | IPv6Address
+
+
+def parent_listens(port: int) -> bool | None:
+    """Return whether the parent process listens on the port, or None if this cannot be found out."""
+    if os.getppid() == 0:  # PID 1 of a container
+        return False
+    try:
+        return _has_any(os.getppid(), _listeners(port))
+    except OSError:
+        return None
+
+
+def is_port_foreign(port: int) -> bool:
+    """Return whether another process is known to listen on the port, and this one does not."""
+    try:
+        listeners = _listeners(port)
+        return bool(listeners) and not _has_any(os.getpid(), listeners)
+    except OSError:
+        return False
+
+
+def is_hidden_from(address: str, port: int) -> bool:
+    """Return whether the port is known to listen only on loopback, although `address` is another IP address."""
+    try:
+        if ip_address(address).is_loopback:
+            return False
+        listeners = _listeners(port)
+    except (ValueError, OSError):  # A host name may stand for loopback.
+        return False
+    return bool(listeners) and all(listener.address.is_loopback for listener in listeners)
+
+
+def _has_any(pid: int, listeners: list[_Listener]) -> bool:
+    """Return whether a process has one of these sockets open. Raises OSError."""
+    files = set()
+    for name in os.listdir(f"/proc/{pid}/fd"):
+        with suppress(FileNotFoundError):  # It was closed meanwhile.
+            files.add(os.readlink(f"/proc/{pid}/fd/{name}"))
+    return any(listener.name in files for listener in listeners)
+
+
+def _listeners(port: int) -> list[_Listener]:
+    """Return the sockets that listen on the port. Raises OSError."""
+    listeners = []
+    for table in Path("/proc/net").glob("tcp*"):  # A host without IPv6 has no `tcp6`.
+        # The first line has the column titles.
+        for line in table.read_text("ascii").splitlines()[1:]:
+            _slot, local, _remote, state, _queues, _timer, _retries, _uid, _timeout, inode, *_ = line.split()
+            hex_address, _, hex_port = local.rpartition(":")
+            if state == _TCP_LISTEN and int(hex_port, 16) == port:
+                listeners.append(_Listener(f"socket:[{inode}]", _parse_address(hex_address)))
+    return listeners
+
+
+def _parse_address(digits: str) -> IPv4Address | IPv6Address:
+    words = [int(digits[start : start + _WORD_DIGITS], 16) for start in range(0, len(digits), _WORD_DIGITS)]
+    return ip_address(b"".join(word.to_bytes(4, sys.byteorder) for word in words))
