@@ -110,8 +110,8 @@ def test_settings_follow_a_rollout_only_at_its_instances(kv, node, tmp_path):
         ]
         rollout = start("30")
         expect(30, 20, 20)
-        # Each of the three watches stores its result and its cluster's ID.
-        wait_until("the cache file", lambda: len(list(tmp_path.glob("*.json"))) == 6, 10)
+        # Each of the three watches stores its result, its valid values and its cluster's ID.
+        wait_until("the cache file", lambda: len(list(tmp_path.glob("*.json"))) == 9, 10)
         post(f"rollouts/{rollout}/abort", {})
         expect(20, 20, 20)
         post(f"rollouts/{start('40')}/promote", {})

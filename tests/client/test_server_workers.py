@@ -193,6 +193,7 @@ def test_gunicorn_deregisters_if_its_worker_gets_sigterm_before_the_master(node,
         time.sleep(0.1)
         server.terminate()
         eventually(lambda: not registry.lookup(service).all)
+        assert is_alive(worker)  # It is still draining.
 
 
 def test_gunicorn_on_a_unix_socket_stays_registered_during_a_reload(node, registry, tmp_path):
