@@ -9,6 +9,7 @@ from contextvars import ContextVar
 from functools import partial
 from http.cookies import BaseCookie
 from typing import Any, Final, Literal, NamedTuple, cast
+from weakref import WeakKeyDictionary
 
 import aiohttp
 from aiohttp import ClientHandlerType, ClientRequest, ClientResponse
@@ -70,11 +71,18 @@ class _BalancingMiddleware:
         self._hosts = (_PLACEHOLDER_HOST, service.lower())
         self._choose = choose
         self._tls = tls
+        # An application's retry middleware sends a request again after it has been given an instance's URL.
+        self._routed: WeakKeyDictionary[ClientRequest, URL] = WeakKeyDictionary()
 
     async def __call__(self, request: ClientRequest, handler: ClientHandlerType) -> ClientResponse:
-        if not self._is_for_service(request.url):
+        is_repeated = request in self._routed and self._routed[request].origin() == request.url.origin()
+        if not is_repeated and not self._is_for_service(request.url):
             return await handler(request)
-        has_own_host = request.headers.get("Host") != request.url.host_port_subcomponent
+        url_hosts = (
+            request.url.host_port_subcomponent,
+            f"{request.url.host_subcomponent}:{request.url.port}",
+        )
+        has_own_host = request.headers.get("Host") not in url_hosts
         if self._tls is not None:
             # Also after a redirect to `http://`. aiohttp has no setter for a request's context.
             request.url = request.url.with_scheme("https")
@@ -86,7 +94,7 @@ class _BalancingMiddleware:
         while True:
             instance = attempts.begin(await self._choose(attempts.tried))
             try:
-                request.url = request.url.with_host(instance.address).with_port(instance.port)
+                request.url = self._routed[request] = _url_at(instance, request.url)
                 if not has_own_host:
                     request.headers["Host"] = str(instance)
                 response = await handler(request)
@@ -108,6 +116,15 @@ class _BalancingMiddleware:
             return True
         requested = _current_request.get().url
         return url.host == requested.host and url.port == requested.port
+
+
+def _url_at(instance: ServiceInstance, url: URL) -> URL:
+    try:
+        return url.with_host(instance.address).with_port(instance.port)
+    except ValueError as error:
+        raise aiohttp.InvalidURL(
+            str(instance), "the instance is registered with an invalid address"
+        ) from error
 
 
 class _Response(ClientResponse):
@@ -156,7 +173,7 @@ class _Response(ClientResponse):
 def _classify(error: Exception) -> AttemptFailure:
     if isinstance(error, aiohttp.ConnectionTimeoutError):
         return AttemptFailure.SLOW_TO_CONNECT
-    if isinstance(error, aiohttp.ClientConnectorError):
+    if isinstance(error, aiohttp.ClientConnectorError | aiohttp.InvalidURL):
         return AttemptFailure.NOT_SENT
     # This includes a `sock_read` timeout. The caller's limit for the whole request is `total`.
     if isinstance(error, aiohttp.ClientError):
@@ -301,9 +318,8 @@ class _BalancedSession(_WithoutFinalizer, aiohttp.ClientSession):
             )
         finally:
             # A middleware may have sent this request in the middle of another.
-            with suppress(
-                ValueError
-            ):  # The garbage collector closes an abandoned request in another context.
+            # The garbage collector closes an abandoned request in another context, which raises ValueError.
+            with suppress(ValueError):
                 _current_request.reset(outer)
 
 

@@ -234,8 +234,12 @@ def choose_instance(
         candidates = [one for one in untried if not calls.is_ejected(one)] or untried or calls.usable(healthy)
     else:
         candidates = calls.usable(healthy)
-    preferred = [one for one in candidates if prefer.items() <= one.meta.items()] if prefer else candidates
-    return by(preferred or candidates, calls)
+    if prefer:
+        preferred = [one for one in candidates if prefer.items() <= one.meta.items()]
+        # Some ejected instances remain candidates if most fail. They must not get all calls.
+        if not all(map(calls.is_ejected, preferred)):
+            candidates = preferred
+    return by(candidates, calls)
 
 
 def healthy_with_tag(found: Instances, tag: str | None) -> Sequence[ServiceInstance]:

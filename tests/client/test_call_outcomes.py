@@ -1,6 +1,7 @@
 """Reported call failures steer a program away from dead instances."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 from aiohttp import ClientError, web
@@ -72,3 +73,40 @@ async def test_a_request_with_its_own_middleware_is_still_balanced(node):
             response = await registry.http("with-middleware").get("/", middlewares=[record])
             assert program.port == (await response.json())["port"]
     assert ["/"] == paths
+
+
+async def test_the_attempts_of_a_retry_middleware_are_balanced(node):
+    async def send_twice(request, handler):
+        seen.append(await (await handler(request)).json())
+        return await handler(request)
+
+    seen = []
+    with Program() as first, Program() as second:
+        node.register("retried", first.port)
+        node.register("retried", second.port)
+        async with AsyncClient(node.address) as registry:
+            response = await registry.http("retried").get("/", middlewares=[send_twice])
+            seen.append(await response.json())
+    expected = {(program.port, f"127.0.0.1:{program.port}") for program in (first, second)}
+    assert expected == {(one["port"], one["host"]) for one in seen}
+
+
+def test_an_instance_with_an_invalid_address_is_skipped(node):
+    with Program() as program, Client(node.address) as registry:
+        node.register("misaddressed", program.port)
+        node.register("misaddressed", 1, Address="127.0.0.1:1")
+        assert [200] * 4 == [registry.http("misaddressed").post("/").status for _ in range(4)]
+
+
+def test_a_large_preferred_zone_that_fails_does_not_get_all_calls(node):
+    for port, zone in enumerate("aaabb", start=1):
+        node.register("failing-zone", port, Meta={"zone": zone})
+    zones = []
+    with Client(node.address) as registry:
+        for _ in range(60):
+            with suppress(ConnectionError), registry.using("failing-zone", prefer={"zone": "a"}) as one:
+                zones.append(one.meta["zone"])
+                if zones[-1] == "a":
+                    raise ConnectionError
+    assert ["a"] * 15 == zones[:15]
+    assert zones[15:].count("b") >= 20
