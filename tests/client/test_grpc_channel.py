@@ -153,3 +153,21 @@ async def test_a_stub_rejects_calls_after_its_channel_is_closed(node):
             assert b"a" == await greet(b"", timeout=5)
         with pytest.raises(grpc.aio.UsageError, match="closed"):
             await greet(b"", timeout=5)
+
+
+async def test_each_stub_keeps_its_own_codec(node):
+    async with greeter(b"a") as port, AsyncClient(node.address) as registry:
+        node.register("decoded-greeter", port)
+        async with plugins.grpc.channel("decoded-greeter", registry=registry) as channel:
+            as_text = channel.unary_unary("/shop.Greeter/Greet", response_deserializer=bytes.decode)
+            as_bytes = channel.unary_unary("/shop.Greeter/Greet")
+            assert ["a", b"a"] == [await greet(b"", timeout=5) for greet in (as_text, as_bytes)]
+
+
+async def test_get_state_can_make_a_new_channel_connect(node):
+    async with greeter(b"a") as port, AsyncClient(node.address) as registry:
+        node.register("polled-greeter", port)
+        async with plugins.grpc.channel("polled-greeter", registry=registry) as channel, asyncio.timeout(20):
+            while (state := channel.get_state(try_to_connect=True)) is not grpc.ChannelConnectivity.READY:
+                await channel.wait_for_state_change(state)
+            assert grpc.ChannelConnectivity.READY is channel.get_state()

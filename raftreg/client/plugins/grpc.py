@@ -44,6 +44,13 @@ _SERVER_ERRORS: Final = (
 _CallType = Literal["unary_unary", "unary_stream", "stream_unary", "stream_stream"]
 
 
+class _MethodName(bytes):
+    """Carries a stub's codec along with the name, because grpcio passes only the name to interceptors."""
+
+    serializer: Any
+    deserializer: Any
+
+
 def channel(
     service: str,
     *,
@@ -84,8 +91,7 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         self._connect_deadlines: dict[str, float] = {}  # by host:port
         self._closing: set[asyncio.Task[None]] = set()
         self._recording: set[asyncio.Task[None]] = set()
-        # The serializer and deserializer of each method, which grpcio does not pass to interceptors.
-        self._codecs: dict[str, tuple[Any, Any]] = {}
+        self._connecting: asyncio.Task[None] | None = None
         interceptors = [
             interceptor(self._redirect)
             for interceptor in (_UnaryUnary, _UnaryStream, _StreamUnary, _StreamStream)
@@ -113,6 +119,8 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
     async def close(self, grace: float | None = None) -> None:
         """Close the channel, cancelling the calls that remain after `grace` seconds."""
         self._is_closed = True
+        if self._connecting is not None:
+            self._connecting.cancel()
         await self._base.close(grace)
         for task in self._closing:
             task.cancel()
@@ -124,6 +132,8 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
 
     def get_state(self, try_to_connect: bool = False) -> Any:
         """Return READY if there is a connection to an instance."""
+        if try_to_connect and not self._is_closed and (self._connecting is None or self._connecting.done()):
+            self._connecting = asyncio.create_task(self._connect_in_background())
         states = {one.get_state(try_to_connect) for one in self._channels.values()}
         return _STATE.READY if _STATE.READY in states else next(iter(states), _STATE.IDLE)
 
@@ -135,21 +145,27 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         """Wait for a connection to an instance."""
         await self._find(wait_for_ready=True)
 
+    async def _connect_in_background(self) -> None:
+        with suppress(RaftregError):  # The lookup logs it, and the next call fails with it.
+            await self.channel_ready()
+
     def _stub_method(
         self,
         create: Callable[..., Any],
-        method: str,
+        method: str | bytes,
         request_serializer: Any = None,
         response_deserializer: Any = None,
         _registered_method: bool = False,
     ) -> Any:
-        """Return the callable for one method of a stub, and remember its codec for `_redirect`."""
-        self._codecs[method] = request_serializer, response_deserializer
-        return create(method, request_serializer, response_deserializer)
+        """Return the callable for one method of a stub."""
+        name = _MethodName(method.encode() if isinstance(method, str) else method)
+        name.serializer = request_serializer
+        name.deserializer = response_deserializer
+        return create(name, request_serializer, response_deserializer)
 
     async def _redirect(self, call_type: _CallType, details: Any, request: Any) -> Any:
         """Start an intercepted call on the channel of an instance. Finding one counts toward the call's timeout."""
-        method = details.method.decode() if isinstance(details.method, bytes) else details.method
+        method: _MethodName = details.method
         loop = asyncio.get_running_loop()
         deadline = None if details.timeout is None else loop.time() + details.timeout
         try:
@@ -160,9 +176,8 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
             raise _rpc_error(grpc.StatusCode.DEADLINE_EXCEEDED, text) from None
         except RaftregError as error:
             raise _rpc_error(grpc.StatusCode.UNAVAILABLE, str(error)) from error
-        serializer, deserializer = self._codecs[method]
         create = getattr(self._channel(str(instance)), call_type)
-        start_call = create(method, serializer, deserializer)
+        start_call = create(method.decode(), method.serializer, method.deserializer)
         call = start_call(
             request,
             timeout=None if deadline is None else max(0.0, deadline - loop.time()),
