@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
 
-from raftreg.client.blocking_queries import FollowedRows, Row, responses
+from raftreg.client.blocking_queries import FollowedRows, Row, may_be_filtered, responses
 from raftreg.client.disk_cache import DiskCache
 from raftreg.client.errors import Unavailable
 from raftreg.client.failover import Reply
@@ -20,6 +20,7 @@ from raftreg.errors import RaftregError
 T = TypeVar("T")
 
 _FALLBACK_S: Final = 0.5  # wait for a node this long before using old data
+_FIRST_WRITE_S: Final = 0.5  # a slow disk delays the first result no longer than this
 _STUCK_S: Final = 15.0  # report the application's code or the disk if it holds up a watch for this long
 _VALIDATION_STUCK: Final = (
     "The model's validation does not return. Make sure that it cannot block, "
@@ -56,6 +57,7 @@ class CachedWatch:
         self._cluster_key = f"cluster {cache_key} {','.join(sorted(requests.urls))}"
         self._applied: list[Row] | None = None
         self._stored: list[Row] | None = None
+        self._has_written = False  # whether a response has been passed to the disk cache
         self._latest: Reply | None = None
         self._updating = asyncio.Lock()
         self._wakeup = Wakeup()
@@ -108,24 +110,63 @@ class CachedWatch:
 
         Raises the reason if there is no data in the end.
         """
-        confirmed_at = self.state.confirmed_at
-
-        def is_decided() -> bool:
-            is_rejected = not isinstance(self.state.failure, Unavailable | None)
-            return is_rejected or (self.has_data and self.state.confirmed_at != confirmed_at)
-
+        is_decided = partial(self._is_decided, self.state.confirmed_at)
         if self.has_data or self._disk_cache.is_used:
             await self._wakeup.until(is_decided, _FALLBACK_S)
+            await self._fall_back_to_disk()
+        if not self.has_data:
+            await self._wakeup.until(is_decided, timeout_s)
+        await self._finish_loading(timeout_s)
+
+    async def load_current(self, timeout_s: float, is_usable: Callable[[], bool]) -> None:
+        """Like `load`, but use the disk cache only once every node has failed, or the time is over.
+
+        A program may read its data just once, so a slow node must not leave it with old data. `is_usable` tells
+        whether the owner can start with the rows that it has.
+        """
+        clock = self._requests.clock
+        deadline = clock.now() + timeout_s
+        is_decided = partial(self._is_decided, self.state.confirmed_at)
+        while (remaining_s := deadline - clock.now()) > 0:
+            # Failed attempts cause no notification, so check for them at intervals.
+            is_done = await self._wakeup.until(is_decided, min(_FALLBACK_S, remaining_s))
+            if is_done or self._have_all_nodes_failed:
+                break
+        await self._fall_back_to_disk()
+        if not self.has_data or not (self._has_response or is_usable()):
+            is_decided = partial(self._is_decided, self.state.confirmed_at)
+            await self._wakeup.until(is_decided, max(0.0, deadline - clock.now()))
+        if not (self._has_response or is_usable()):
+            raise self._error(timeout_s)
+        await self._finish_loading(timeout_s)
+
+    @property
+    def _has_response(self) -> bool:
+        return self._latest is not None
+
+    @property
+    def _have_all_nodes_failed(self) -> bool:
+        return len(self._rows.request.tries) >= self._requests.nodes.count
+
+    def _is_decided(self, confirmed_at: float) -> bool:
+        """Return whether a node has rejected the query, or confirmed the data since `confirmed_at`."""
+        is_rejected = not isinstance(self.state.failure, Unavailable | None)
+        return is_rejected or (self.has_data and self.state.confirmed_at != confirmed_at)
+
+    async def _finish_loading(self, timeout_s: float) -> None:
+        if not self.has_data:
+            raise self._error(timeout_s)
+        if self._has_response and self._disk_cache.is_used:
+            # A short program may end right after this call.
+            await self._wakeup.until(lambda: self._has_written, _FIRST_WRITE_S)
+
+    async def _fall_back_to_disk(self) -> None:
         if not self.has_data and self._disk_cache.is_used:
             try:
                 # A validator's thread cannot be cancelled, and must keep the lock until it returns.
                 await asyncio.wait_for(asyncio.shield(self._use_stored()), _STUCK_S)
             except TimeoutError:
                 raise self._error(_STUCK_S) from None
-        if not self.has_data:
-            await self._wakeup.until(is_decided, timeout_s)
-        if not self.has_data:
-            raise self._error(timeout_s)
 
     async def _use_stored(self) -> None:
         async with self._updating:
@@ -140,7 +181,7 @@ class CachedWatch:
     async def refresh(self, timeout_s: float) -> None:
         """Query a node now. Raises Unavailable immediately if the watch has just failed on every node."""
         request = self._rows.request
-        if len(request.tries) >= self._requests.nodes.count:
+        if self._have_all_nodes_failed:
             raise Unavailable(self.state.subject, timeout_s, tuple(request.tries.values()))
         latest = self._latest
         reply = await self._requests.send(replace(request, tries={}), timeout_s)
@@ -211,7 +252,11 @@ class CachedWatch:
         """Return whether a first response may lack rows that a running program would have retained."""
         if reply.body.strip() in (b"", b"[]"):
             return True
-        return self._rows.retains_lost_rows and await self._stored_cluster_id() not in ("", reply.cluster_id)
+        if not self._rows.retains_lost_rows:
+            return False  # A lookup can do with the remaining instances.
+        if may_be_filtered(self._requests, reply):
+            return True
+        return await self._stored_cluster_id() not in ("", reply.cluster_id)
 
     async def _apply_rows(self) -> None:
         rows = self._rows.rows
@@ -261,3 +306,6 @@ class CachedWatch:
         self._stored = rows
         if self._store_more is not None and self.has_data:
             await self._store_more()
+        if not self._has_written:
+            self._has_written = True
+            self._wakeup.notify()

@@ -14,7 +14,7 @@ from raftreg.client.cached_watch import CachedWatch
 from raftreg.client.disk_cache import DiskCache
 from raftreg.client.failover import RegistryRequest, Reply
 from raftreg.client.kv import KEYS, entry_of
-from raftreg.client.records import plain_text
+from raftreg.client.records import Entry, plain_text
 from raftreg.client.settings_model import SettingsModel, relative_key
 from raftreg.client.subscriptions import ChangeSubscription
 from raftreg.client.supervision import STALE_S
@@ -74,6 +74,8 @@ class FollowedSettings(Generic[T]):
         prefix = plain_text(prefix)
         self._settings = ValidSettings(prefix, model)
         self._watches = requests.watches
+        self._clock = requests.clock
+        self._created_at = requests.clock.now()
         self._instance = instance
         self._is_closed = False
         self._has_tried_defaults = False
@@ -82,13 +84,12 @@ class FollowedSettings(Generic[T]):
         request = RegistryRequest("GET", path + prefix, self._parameters, accept=(200, 404))
         # Instances that share a cache must not load each other's staged values.
         cache_key = f"config {prefix}" if instance is None else f"staged {instance} {prefix}"
-        settings_model = SettingsModel(model)
         self._disk_cache = kept
-        self._valid_values_key = f"valid {settings_model.name} {cache_key}"
+        self._valid_values_key = f"valid {model.__module__}.{model.__qualname__} {cache_key}"
         self._watch = CachedWatch(
             requests,
             subject=f'configuration under "{prefix}"',
-            rows=_SettingsRows(requests, request, prefix, settings_model),
+            rows=_SettingsRows(requests, request, prefix, SettingsModel(model)),
             apply=self._apply,
             disk_cache=kept,
             cache_key=cache_key,
@@ -103,7 +104,9 @@ class FollowedSettings(Generic[T]):
         state = self._watch.state
         # A watch that does not run cannot report that itself.
         if state.age > STALE_S and state.failure is None and not self._is_closed:
-            state.fail(_LOOP_STOPPED)
+            is_new = self._clock.now() - self._created_at < STALE_S  # Its age is that of the disk cache.
+            if not is_new:
+                state.fail(_LOOP_STOPPED)
         return self._settings.value
 
     @value.setter
@@ -149,7 +152,7 @@ class FollowedSettings(Generic[T]):
         """Wait for the first response. Fall back to the disk cache, then to the defaults."""
         state = self._watch.state
         try:
-            await self._watch.load(timeout_s)
+            await self._watch.load_current(timeout_s, is_usable=lambda: self._settings.has_value)
         except RaftregError as error:
             if not self._settings.has_value:
                 raise
@@ -163,10 +166,11 @@ class FollowedSettings(Generic[T]):
         await self._watch.stop()
 
     async def _apply(self, rows: list[Row]) -> None:
+        entries = [entry_of(row) for row in rows]
+        if not self._watch.has_data or not self._settings.has_value:
+            await self._load_valid_values(entries)
         # The application's validators may be slow, and must not delay heartbeats.
-        if not self._watch.has_data:
-            await self._load_valid_values()
-        await run_blocking(self._settings.update, [entry_of(row) for row in rows])
+        await run_blocking(self._settings.update, entries)
         # The watch's request shares this dictionary, so its next query reports the outcome.
         self._parameters |= self._confirmation()
         rejected = [f"{key} is not in use: {reason}" for key, reason in self._settings.rejected.items()]
@@ -178,7 +182,7 @@ class FollowedSettings(Generic[T]):
         if self._disk_cache.is_used and self._settings.has_value:
             await self._disk_cache.store(self._valid_values_key, msgspec.json.encode(self._settings.in_use))
 
-    async def _load_valid_values(self) -> None:
+    async def _load_valid_values(self, current: list[Entry]) -> None:
         stored = await self._disk_cache.load(self._valid_values_key)
         if stored is None:
             return
@@ -188,7 +192,7 @@ class FollowedSettings(Generic[T]):
         except msgspec.DecodeError:
             self._disk_cache.report_damage(self._valid_values_key)
         else:
-            await run_blocking(self._settings.assume, values)
+            await run_blocking(self._settings.assume, values, current)
 
     def _confirmation(self) -> dict[str, object]:
         """Return the parameters that report which values are in use. A rejected value is no evidence for a rollout."""

@@ -71,13 +71,18 @@ class ValidSettings(Generic[T]):
             reasons.append(self._why_no_value)
         raise InvalidSettings(self._prefix, self._model.name, tuple(reasons))
 
-    def assume(self, values: dict[str, bytes]) -> None:
+    def assume(self, values: dict[str, bytes], current: Iterable[Entry]) -> None:
         """Begin with an earlier program's `in_use` as the last valid values, if they suit this model."""
+        if self._try(self._convert_all(values)) is not None:
+            # This release of the program may require more keys.
+            self._try(self._convert_all({entry.key: entry.value for entry in current} | values))
+
+    def _convert_all(self, values: dict[str, bytes]) -> _Settings:
         settings: _Settings = {}
         for key, stored in values.items():
             if fields := self._model.find(relative_key(Entry(key, stored, modify_index=0), self._prefix)):
                 settings |= self._convert(key, stored, fields)
-        self._try(settings)
+        return settings
 
     def update(self, entries: Iterable[Entry]) -> bool:
         """Rebuild the model from all keys under the prefix, and return whether `value` changed.

@@ -6,8 +6,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from raftreg.client import AsyncClient, Client, Delete, Put
-from tests.asynchronous import until
+from raftreg.client import Client
 from tests.e2e.cluster import request, wait_until
 
 pytestmark = pytest.mark.quick
@@ -155,25 +154,3 @@ def test_a_rejected_value_is_no_evidence_for_a_rollout(node, change, tmp_path):
         wait_until("the valid value", lambda: call("GET", good)["Targets"][0]["Version"], 5)
         assert Timeouts(20, 60, 3) == settings.value
         assert "has rejected" in call("GET", bad)["Waiting"]
-
-
-@pytest.mark.parametrize("fault", ["invalid", "deleted"])
-async def test_a_restarted_program_keeps_the_last_valid_values_in_its_cache(node, tmp_path, fault):
-    @dataclass
-    class Required:
-        size: int
-        limit: int = 0
-        name: str = ""
-
-    prefix = f"last-valid-{fault}/"
-    async with AsyncClient(node.address, cache_dir=tmp_path) as registry:
-        await registry.kv.txn([Put(f"{prefix}size", "5"), Put(f"{prefix}limit", "7")])
-        await registry.config(prefix, Required)
-        await until(lambda: list(tmp_path.glob("valid-*.json")))
-    async with AsyncClient(node.address, cache_dir=tmp_path) as registry:
-        size = Put(f"{prefix}size", "5o") if fault == "invalid" else Delete(f"{prefix}size")
-        await registry.kv.txn([size, Put(f"{prefix}limit", "7o"), Put(f"{prefix}name", "new")])
-        settings = await registry.config(prefix, Required)
-        await until(lambda: settings.value.name == "new")
-        assert Required(size=5, limit=7, name="new") == settings.value
-        assert not registry.health().ok

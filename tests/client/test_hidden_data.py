@@ -156,6 +156,13 @@ def test_visible_settings_are_cached_beside_a_hidden_one(secured, tmp_path):
         assert Pool(5) == registry.config("pool/", Pool).value
 
 
+def test_a_restarted_program_keeps_a_cached_setting_that_is_now_hidden(secured, tmp_path):
+    for rules in (KEYS, KEYS + 'key "pool/size" { policy = "deny" }'):
+        secured.allow(rules)
+        with Client(secured.node.address, token=secured.token["SecretID"], cache_dir=tmp_path) as registry:
+            assert 5 == registry.config("pool/", Pool).value.size
+
+
 def test_rule_for_the_anonymous_token_hides_data_under_default_allow(secured):
     secured.call("PUT", "raftreg/acl/mode", {"Mode": "allow"})
     with Client(secured.node.address) as registry:

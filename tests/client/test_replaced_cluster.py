@@ -117,8 +117,8 @@ def fill_cache(node, directory):
     fill(node)
     with Client(node.address, cache_dir=directory) as registry:
         Follower(registry)
-        # The lookup and the settings each store their result and their cluster's ID.
-        eventually(lambda: len(list(directory.glob("*.json"))) == 4)
+        # The lookup and the settings each store their result and their cluster's ID, and the settings their valid values.
+        eventually(lambda: len(list(directory.glob("*.json"))) == 5)
 
 
 def test_disk_cache_outlives_the_cluster(tmp_path):
