@@ -117,7 +117,8 @@ def fill_cache(node, directory):
     fill(node)
     with Client(node.address, cache_dir=directory) as registry:
         Follower(registry)
-        # The lookup and the settings each store their result and their cluster's ID, and the settings their valid values.
+        # The lookup and the settings each store their result and their cluster's ID.
+        # The settings also store their valid values.
         eventually(lambda: len(list(directory.glob("*.json"))) == 5)
 
 
