@@ -39,7 +39,7 @@ class _Backlog:
     def add(self, record: logging.LogRecord) -> None:
         """Queue a record. Waits briefly for its delivery, unless an earlier one is still being delivered."""
         # Filters may read context variables, such as the ID of the request that has called the client.
-        delivery = partial(contextvars.copy_context().run, _call_handlers, record)
+        delivery = partial(contextvars.copy_context().run, _call_handlers_in_background, record)
         with self._lock:
             if len(self._deliveries) >= _BACKLOG_MAX:
                 self._deliveries.popleft()
@@ -49,7 +49,8 @@ class _Backlog:
                 return
             emptied = self._emptied = threading.Event()
         asyncio.get_running_loop().run_in_executor(None, self._deliver, emptied)
-        emptied.wait(_WAIT_S)
+        if record.levelno > logging.DEBUG:  # Each request has debug messages, whose waits would add up.
+            emptied.wait(_WAIT_S)
 
     def flush(self, timeout_s: float) -> None:
         if (emptied := self._emptied) is not None:
@@ -95,11 +96,21 @@ def _call_handlers(record: logging.LogRecord) -> None:
     except (Exception, SystemExit) as error:
         if isinstance(error, SystemExit) and threading.current_thread() is threading.main_thread():
             raise  # It may come from a signal handler.
-        fallback = logging.StreamHandler(sys.stderr)
-        fallback.setFormatter(
-            logging.Formatter(f"%(message)s (A log handler raised {type(error).__name__}.)")
-        )
-        fallback.handle(record)
+        _print_instead(record, error)
+
+
+def _call_handlers_in_background(record: logging.LogRecord) -> None:
+    """Catch even an exception such as `gevent.Timeout`, which would end the delivery of all later records."""
+    try:
+        logging.Logger.handle(log, record)
+    except BaseException as error:
+        _print_instead(record, error)
+
+
+def _print_instead(record: logging.LogRecord, error: BaseException) -> None:
+    fallback = logging.StreamHandler(sys.stderr)
+    fallback.setFormatter(logging.Formatter(f"%(message)s (A log handler raised {type(error).__name__}.)"))
+    fallback.handle(record)
 
 
 def _make_record(*arguments: Any, **named: Any) -> logging.LogRecord:

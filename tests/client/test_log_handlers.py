@@ -83,6 +83,29 @@ def test_a_handler_that_blocks_does_not_stop_the_background_loop(node, blocked_h
     eventually(lambda: blocked_handler.messages == ["0", "1", "2"])
 
 
+def test_the_loop_does_not_wait_for_a_debug_message(monkeypatch, blocked_handler, caplog):
+    async def log_details():
+        log_delivery.log.debug("details")
+
+    monkeypatch.setattr(log_delivery, "_WAIT_S", 60)
+    caplog.set_level(logging.DEBUG, "raftreg.client")
+    shared_loop_thread().run(log_details())
+    assert [] == blocked_handler.messages
+
+
+def test_messages_continue_after_a_handler_raises_a_base_exception(monkeypatch):
+    class Handler(logging.Handler):
+        def emit(self, record):
+            messages.append(record.getMessage())
+            raise BaseException  # as `gevent.Timeout` is
+
+    messages = []
+    monkeypatch.setattr(log_delivery.log, "handlers", [Handler()])
+    shared_loop_thread().run(log_numbers(2))
+    eventually(lambda: "1" in messages)
+    assert ["0", "1"] == messages[-2:]
+
+
 def test_a_full_backlog_drops_the_oldest_messages_and_says_so(monkeypatch, blocked_handler):
     monkeypatch.setattr(log_delivery, "_BACKLOG_MAX", 2)
     shared_loop_thread().run(log_numbers(10))
