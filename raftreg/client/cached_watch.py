@@ -20,6 +20,9 @@ from raftreg.errors import RaftregError
 T = TypeVar("T")
 
 _FALLBACK_S: Final = 0.5  # wait for a node this long before using old data
+_SLOW_NODE_S: Final = (
+    2.0  # the same for a first read that should be current; a server may be waiting for its worker
+)
 _FIRST_WRITE_S: Final = 0.5  # a slow disk delays the first result no longer than this
 _STUCK_S: Final = 15.0  # report the application's code or the disk if it holds up a watch for this long
 _VALIDATION_STUCK: Final = (
@@ -119,7 +122,7 @@ class CachedWatch:
         await self._finish_loading(timeout_s)
 
     async def load_current(self, timeout_s: float, is_usable: Callable[[], bool]) -> None:
-        """Like `load`, but use the disk cache only once every node has failed, or the time is over.
+        """Like `load`, but use the disk cache only once every node has failed, or after a longer wait.
 
         A program may read its data just once, so a slow node must not leave it with old data. `is_usable` tells
         whether the owner can start with the rows that it has.
@@ -127,7 +130,8 @@ class CachedWatch:
         clock = self._requests.clock
         deadline = clock.now() + timeout_s
         is_decided = partial(self._is_decided, self.state.confirmed_at)
-        while (remaining_s := deadline - clock.now()) > 0:
+        fall_back_at = clock.now() + min(timeout_s, _SLOW_NODE_S)
+        while (remaining_s := fall_back_at - clock.now()) > 0:
             # Failed attempts cause no notification, so check for them at intervals.
             is_done = await self._wakeup.until(is_decided, min(_FALLBACK_S, remaining_s))
             if is_done or self._have_all_nodes_failed:

@@ -16,6 +16,11 @@ def current_worker() -> Any:
     return owner if getattr(owner, "ppid", None) == os.getppid() else None
 
 
+def is_worker() -> bool:
+    """Return whether this is a worker process. `current_worker` misses aiohttp's, whose loop handles its signals."""
+    return current_worker() is not None or "gunicorn.workers.base" in _callers()
+
+
 def current_master() -> Any:
     """Return gunicorn's object for this master process, or None. The handler of SIGHUP is one of its methods."""
     owner = getattr(signal.getsignal(signal.SIGHUP), "__self__", None)
@@ -55,9 +60,16 @@ def _callers() -> dict[str, Any]:
     return callers
 
 
-def restore_restart_flag(number: int) -> None:
-    """Keep SIGTERM from interrupting a request's system calls. gunicorn sets that up, and `signal.signal` undoes it."""
-    if number == signal.SIGTERM and current_worker() is not None:
+def restore_restart_flag(number: int, *, is_intercepted: bool) -> None:
+    """Keep SIGTERM from interrupting a request's system calls. gunicorn sets that up, and `signal.signal` undoes it.
+
+    A worker that waits in such a call does not run its handler. So the client's handler gets the flag only if the
+    master's socket reveals a shutdown too.
+    """
+    worker = current_worker()
+    if number != signal.SIGTERM or worker is None:
+        return
+    if not is_intercepted or MasterSocket.find(worker) is not None:
         signal.siginterrupt(number, False)
 
 

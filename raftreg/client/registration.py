@@ -37,6 +37,9 @@ _STARTUP_WAIT_S: Final = 5.0  # warn if the port is not listening after this lon
 _RETRY_S: Final = 1.0  # after a failure, and while the application is not ready
 _FAILOVER_S: Final = 5.0  # heartbeats that keep failing for this long are an outage
 _DEREGISTER_S: Final = 2.0  # timeout for deregistration; after that the TTL expires
+_REPLACEMENT_WAIT_S: Final = (
+    0.25  # for each step of replacing a worker, since the server's requests queue meanwhile
+)
 _STARTUP_TTL_S: Final = 30.0  # TTL while a replacement worker loads; the server queues connections meanwhile
 _DEREGISTER_AFTER: Final = "1m"  # An instance without heartbeats is removed after this time.
 _RESTORE_CHECK_S: Final = 15.0  # the least time between two checks for a restore
@@ -113,6 +116,8 @@ class AfterWorkerExit(Enum):
 
 class WorkerGroup(Protocol):
     """Coordinates the worker processes of a server, which share one registration."""
+
+    is_replacement: bool  # whether the server had started before this worker
 
     async def leave(self, *, told: bool) -> AfterWorkerExit:
         """Leave the workers and report what remains. `told` means that a signal caused the exit."""
@@ -202,9 +207,14 @@ class RegisteredProgram:
             stopping.come_first()  # servers install their signal handlers before they run start-up hooks
         started: asyncio.Future[None] = self.loop.create_future()
         self._heartbeat_task = asyncio.create_task(self._run(started), name=f"raftreg: {self._state.subject}")
+        is_replacement = self._worker is not None and self._worker.is_replacement
         try:
             # The task ends first if a required registration fails, or if a signal arrives.
-            await asyncio.wait({started, self._heartbeat_task}, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(
+                {started, self._heartbeat_task},
+                timeout=_REPLACEMENT_WAIT_S if is_replacement else None,
+                return_when=asyncio.FIRST_COMPLETED,
+            )
             if self._heartbeat_task.done() and not self._heartbeat_task.cancelled():
                 self._heartbeat_task.result()
         except BaseException:
@@ -254,7 +264,10 @@ class RegisteredProgram:
             self._server_watch.cancel()
         if self._heartbeat_task is not None:
             # Let a pending registration finish, or it could arrive after the deregistration.
-            await asyncio.wait({self._heartbeat_task}, timeout=_DEREGISTER_S)
+            may_be_replaced = self._worker is not None and not is_explicit
+            await asyncio.wait(
+                {self._heartbeat_task}, timeout=_REPLACEMENT_WAIT_S if may_be_replaced else _DEREGISTER_S
+            )
             self._heartbeat_task.cancel()
         was_registered = self.registered
         self.registered = False
@@ -269,13 +282,21 @@ class RegisteredProgram:
             if remaining is AfterWorkerExit.NOTHING:
                 await self._send_deregistration()
             elif remaining is AfterWorkerExit.A_GAP and self._maybe_registered:
-                await self._register(max(self._spec.ttl, _STARTUP_TTL_S))
+                await self._extend_ttl()
         except RaftregError as failure:
             log.warning("cannot deregister %s, so it expires with its TTL: %s", self.id, failure)
         finally:
             if self._worker is not None:
                 self._worker.close()
         return was_registered
+
+    async def _extend_ttl(self) -> None:
+        """Keep the instance passing while the server loads its next worker."""
+        try:
+            async with asyncio.timeout(_REPLACEMENT_WAIT_S):
+                await self._register(max(self._spec.ttl, _STARTUP_TTL_S))
+        except TimeoutError:
+            log.info("No node has confirmed a longer TTL for %s while its worker is replaced.", self.id)
 
     async def _deregister_if_port_closes(self, within_s: float) -> None:
         """Deregister on behalf of a process that has died, unless others keep serving its port."""

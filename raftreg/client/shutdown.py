@@ -203,7 +203,7 @@ class GracefulShutdown:
 
 def _set_handler(number: int, handler: Any) -> None:
     signal.signal(number, handler)
-    gunicorn_hooks.restore_restart_flag(number)
+    gunicorn_hooks.restore_restart_flag(number, is_intercepted=isinstance(handler, _Interceptor))
 
 
 def _is_replaceable(handler: Any, loop: asyncio.AbstractEventLoop | None) -> bool:

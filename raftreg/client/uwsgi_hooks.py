@@ -1,5 +1,6 @@
 """Hooks into uWSGI, which forks and handles signals in C, where Python's own hooks see neither."""
 
+import os
 import signal
 import sys
 from collections.abc import Callable
@@ -22,9 +23,22 @@ def is_worker() -> bool:
     return is_active() and sys.modules["uwsgi"].worker_id() > 0
 
 
+def master_pid() -> int:
+    """Return the process ID of the server's master, which a reload keeps. Without a master, return this process's."""
+    master: int = sys.modules["uwsgi"].masterpid() if is_worker() else 0
+    return master or os.getpid()
+
+
 def starts_workers_on_demand() -> bool:
     """Return whether the server may have no worker until the next request arrives."""
-    return is_active() and any(option in sys.modules["uwsgi"].opt for option in ("cheap", "idle"))
+    return is_active() and (_is_enabled("cheap") or _is_enabled("idle"))
+
+
+def _is_enabled(option: str) -> bool:
+    value = sys.modules["uwsgi"].opt.get(option, b"off")
+    if isinstance(value, list):  # The option is repeated, and the last value counts.
+        value = value[-1]
+    return value is True or value.lower() not in (b"false", b"off", b"no", b"0")
 
 
 def patches_with_gevent() -> bool:

@@ -8,14 +8,16 @@ from contextlib import ExitStack
 
 import pytest
 
-from raftreg.client import Client
+from raftreg.client import Client, ports, uwsgi_hooks
 from raftreg.client.plugins.workers import Worker
 from raftreg.client.registration import AfterWorkerExit
 from tests.client.conftest import Registrar
 from tests.client.following import Consumer, eventually
 from tests.client.servers import (
     GUNICORN,
+    SERVERS,
     UWSGI,
+    describe,
     is_alive,
     needs_uwsgi,
     running,
@@ -102,6 +104,15 @@ def test_ready_is_rejected_if_uwsgi_may_have_no_worker(node, tmp_path, capfd):
     assert "`ready` needs a worker" in capfd.readouterr().err
 
 
+@needs_uwsgi
+def test_ready_is_accepted_if_uwsgi_has_cheap_turned_off(node, registry, tmp_path):
+    port = free_port()
+    (tmp_path / "ready_shop.py").write_text(READY_APPLICATION)
+    command = UWSGI.replace("django_shop", "ready_shop --set cheap=false --set idle=0").format(port=port)
+    with running(command, tmp_path, node, SERVICE=f"not-cheap-{port}", PORT=str(port)):
+        assert workers_that_see(0, port, 1)
+
+
 REQUIRED_APPLICATION = """
 import json, os
 from fastapi import FastAPI
@@ -148,6 +159,63 @@ def test_an_outage_stops_a_required_server_only_at_its_start(command, tmp_path, 
     with running(command, tmp_path, node, PORT=str(port)) as restarted:
         restarted.wait(60)
     assert "Unavailable" in capfd.readouterr().err
+
+
+@needs_uwsgi
+@pytest.mark.parametrize("loading", ["", "--lazy-apps"])
+def test_a_required_uwsgi_server_survives_a_reload_during_an_outage(loading, tmp_path):
+    port = free_port()
+    (tmp_path / "required_shop.py").write_text(REQUIRED_APPLICATION + "application = wsgi()")
+    command = UWSGI.replace("django_shop", f"required_shop {loading}").format(port=port)
+    with ExitStack() as node_lifetime:
+        node = node_lifetime.enter_context(Registrar())
+        with running(command, tmp_path, node, PORT=str(port)) as server:
+            old_workers = workers_that_see(0, port, 2)
+            node_lifetime.close()
+            server.send_signal(signal.SIGHUP)
+            eventually(lambda: not any(is_alive(pid) for pid in old_workers))
+            assert workers_that_see(0, port, 1)
+
+
+def test_workers_are_replaced_without_waiting_for_a_silent_node(tmp_path):
+    port = free_port()
+    (tmp_path / "required_shop.py").write_text(REQUIRED_APPLICATION.replace("timeout=3", "timeout=600"))
+    command = f"-m gunicorn -t600 --max-requests 3 -b 127.0.0.1:{port} required_shop:wsgi()"
+    with ExitStack() as node_lifetime:
+        node = node_lifetime.enter_context(Registrar())
+        with running(command, tmp_path, node, PORT=str(port)):
+            workers_that_see(0, port, 1)
+            # Another process that loads the application must not make the server forget that it has started.
+            with running(f"{command} --check-config", tmp_path, node, PORT=str(port)) as check:
+                assert 0 == check.wait(60)
+            node_lifetime.close()
+            with socket.create_server(("127.0.0.1", node.port)):
+                assert 3 == len(workers_that_see(0, port, 3))
+
+
+def test_an_idle_connection_does_not_keep_a_hidden_master_registered(node, registry, tmp_path):
+    port = free_port()
+    service = f"idle-{port}"
+    command = f"-m gunicorn -t600 --graceful-timeout 600 -c hidden_master.py -b 127.0.0.1:{port} django_shop"
+    with running(command, tmp_path, node, SERVICE=service, PORT=str(port)) as server:
+        (worker,) = workers_that_see(0, port, 1)
+        with socket.create_connection(("127.0.0.1", port)):
+            time.sleep(0.5)  # for the worker to start reading
+            server.terminate()
+            eventually(lambda: not registry.lookup(service).all)
+            assert is_alive(worker)
+
+
+def test_workers_that_outlive_a_killed_master_stay_registered(node, registry, tmp_path):
+    port = free_port()
+    service = f"orphans-{port}"
+    command = SERVERS["gunicorn-uvicorn"].format(port=port)
+    with running(command, tmp_path, node, SERVICE=service, PORT=str(port)) as server:
+        workers_that_see(0, port, 2)
+        eventually(lambda: registry.lookup(service))
+        server.kill()
+        time.sleep(2)
+        assert bool(describe(port)) == bool(registry.lookup(service, max_age=0))
 
 
 BLOCKING_APPLICATION = """
@@ -225,3 +293,14 @@ async def test_servers_on_one_port_of_different_addresses_are_independent():
     for worker in servers:
         worker.close()
     assert [AfterWorkerExit.NOTHING, AfterWorkerExit.NOTHING] == remaining
+
+
+async def test_a_uwsgi_worker_that_cannot_see_its_master_leaves_the_instance_to_a_successor(monkeypatch):
+    """The option `uid` has this effect, and needs root."""
+    worker = Worker("hidden-uwsgi", 1)
+    await worker.enter()
+    monkeypatch.setattr(ports, "parent_listens", lambda port: None)
+    monkeypatch.setattr(uwsgi_hooks, "is_worker", lambda: True)
+    remaining = await worker.leave(told=False)
+    worker.close()
+    assert AfterWorkerExit.A_GAP is remaining

@@ -1,7 +1,7 @@
 """Registers the worker processes of a server as one instance, from the first worker's start to the last one's exit.
 
 Each worker holds a shared lock on a file. A worker that can upgrade it to an exclusive lock on exit is the last.
-The file lists the workers that have left since the latest one joined. A second file names their master.
+The file lists the workers that have left since the latest one joined.
 """
 
 import asyncio
@@ -9,18 +9,18 @@ import fcntl
 import multiprocessing
 import os
 import socket
-import tempfile
 import weakref
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final, TypedDict
-from urllib.parse import quote
 
 import raftreg.client.gunicorn_hooks as gunicorn_hooks
 import raftreg.client.ports as ports
+import raftreg.client.uwsgi_hooks as uwsgi_hooks
 from raftreg.client.client import AsyncClient
+from raftreg.client.plugins.server_files import ServerFiles
 from raftreg.client.readiness import ReadyFunction
 from raftreg.client.registration import AfterWorkerExit, InstanceSpec
 from raftreg.client.shutdown import stopping
@@ -29,7 +29,6 @@ from raftreg.clock import SystemClock
 
 _SUCCESSOR_WAIT_S: Final = 0.7  # how long to wait for a replacement worker while the port is open
 _POLL_S: Final = 0.05
-_START_TIME_FIELD: Final = 19  # in /proc/PID/stat, counted from 0 after the name
 _MASTER_POLL_S: Final = 0.25  # a small part of the default drain, during which the other workers still serve
 
 
@@ -50,16 +49,12 @@ class Worker:
     """Coordinates this process with the other workers of its server."""
 
     def __init__(self, service: str, port: int, address: str | None = None) -> None:
-        folder = Path(tempfile.gettempdir()) / f"raftreg-{os.getuid()}"
-        folder.mkdir(mode=0o700, exist_ok=True)
-        if folder.stat().st_uid != os.getuid():
-            raise PermissionError(f"{folder} belongs to another user: remove it, or set TMPDIR")
+        self.files = ServerFiles(service, port, address)
+        self.is_replacement = self.files.has_server_started
         self.is_server_stopping = False  # set where the server reveals it
         self.has_left_gap = False  # whether this worker left the instance registered for a successor
         self._port = port
-        name = "-".join(quote(part, safe="")[:100] for part in (service, address, str(port)) if part)
-        self._started_file = folder / f"{name}.started"
-        self._file = (folder / f"{name}.lock").open("a+b", buffering=0)
+        self._file = self.files.lock.open("a+b", buffering=0)
         self._file.truncate(0)
         self._gunicorn_worker = gunicorn_hooks.current_worker()
         self._master_socket = gunicorn_hooks.MasterSocket.find(self._gunicorn_worker)
@@ -75,19 +70,6 @@ class Worker:
         """Return whether another process of this host listens on the port, and this one does not."""
         return await run_blocking(ports.is_port_foreign, self._port)
 
-    def record_start(self) -> None:
-        """Let later workers of the same master know that the server has started."""
-        with suppress(OSError):  # On a full disk, they behave like the first one.
-            if not self.has_server_started():
-                self._started_file.write_bytes(_master_identity())
-
-    def has_server_started(self) -> bool:
-        """Return whether another worker of the same master has called `record_start`. Requires `enter`."""
-        try:
-            return stopping.has_master and self._started_file.read_bytes() == _master_identity()
-        except OSError:
-            return False
-
     async def until_server_stops(self) -> None:
         """Return once gunicorn's master has closed its port. For any other server, wait forever.
 
@@ -96,8 +78,11 @@ class Worker:
         if self._master_socket is None:
             await asyncio.Event().wait()
             return
-        while not self._master_socket.is_closed:  # noqa: ASYNC110  # The master sends no notification.
+        while True:
             await asyncio.sleep(_MASTER_POLL_S)
+            # The workers of a killed master may go on serving.
+            if self._master_socket.is_closed and os.getppid() == self._gunicorn_worker.ppid:
+                return
 
     async def leave(self, *, told: bool) -> AfterWorkerExit:
         """Leave the workers and report what remains. If this was the last one, none can join until `close`."""
@@ -133,6 +118,10 @@ class Worker:
         if self._is_replaced_by_gunicorn(parent_listens):
             return AfterWorkerExit.A_GAP
         match parent_listens:
+            case None if uwsgi_hooks.is_worker():
+                return (
+                    AfterWorkerExit.A_GAP
+                )  # `uid` hides the master. If the port closes, the watchdog deregisters.
             case False:
                 return AfterWorkerExit.NOTHING
             case True if multiprocessing.parent_process() is None:
@@ -190,11 +179,11 @@ async def registered_worker(
     worker = Worker(spec.service, port, spec.address)
     try:
         await worker.enter()
-        if worker.has_server_started():
+        if worker.is_replacement:
             # gunicorn and uvicorn stop all workers if a new one raises, which would make a registry outage their own.
             spec = replace(spec, required=False)
         async with client._registered_program(spec, worker):
-            worker.record_start()
+            worker.files.record_start()
             yield worker
     finally:
         worker.close()
@@ -232,14 +221,3 @@ def _siblings() -> set[bytes]:
 def _has_master(port: int) -> bool:
     """Return whether this process is a worker of a server. uvicorn starts its workers before its port listens."""
     return multiprocessing.parent_process() is not None or bool(ports.parent_listens(port))
-
-
-def _master_identity() -> bytes:
-    """Return the parent's process ID, and its start time if possible. A restarted container uses the same ID."""
-    parent = os.getppid()
-    try:
-        # The process's name comes second, in parentheses, and may contain spaces.
-        _, _, after_name = Path(f"/proc/{parent}/stat").read_bytes().rpartition(b")")
-    except OSError:
-        return b"%d" % parent
-    return b"%d %s" % (parent, after_name.split()[_START_TIME_FIELD])

@@ -12,6 +12,7 @@ from raftreg.client.blocks import entered_on_loop
 from raftreg.client.greenlets import is_patched_by_gevent
 from raftreg.client.loop_thread import shared_loop_thread
 from raftreg.client.plugins.instance_ids import declare
+from raftreg.client.plugins.server_files import ServerFiles
 from raftreg.client.plugins.watchdog import Watchdog
 from raftreg.client.plugins.workers import Options, Worker, registered_worker
 from raftreg.client.readiness import check_synchronous
@@ -58,8 +59,10 @@ def registered(
         registration.start()
     elif uwsgi_hooks.is_active():
         # uWSGI's master runs no exit hooks, so it could not deregister.
-        if options.get("required"):
-            program = client._wrapped()._registered_program(InstanceSpec(service, port, **options))
+        spec = InstanceSpec(service, port, **options)
+        # A reload runs this code again, and must not fail in a registry outage.
+        if spec.required and not ServerFiles(spec.service, port, spec.address).has_server_started:
+            program = client._wrapped()._registered_program(spec)
             shared_loop_thread().run(program._check_permission())
         # uWSGI ignores exceptions in this hook, so a worker must keep trying instead of raising.
         uwsgi_hooks.at_worker_start(_Registration(client, service, port, options | {"required": False}).start)
