@@ -5,7 +5,7 @@ import dataclasses
 import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cached_property
-from typing import Any, Generic, NoReturn, TypeVar, get_args, get_type_hints
+from typing import Any, Generic, NoReturn, TypeVar, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -57,6 +57,11 @@ class SettingsModel(Generic[T]):
 
     def __init__(self, model: Callable[..., T], outer: tuple[object, ...] = ()) -> None:
         """Raises TypeError if `model` is not supported. `outer` lists the models that contain this one."""
+        self._type_arguments: dict[object, object] = {}
+        generic: Any = get_origin(model)
+        if _is_record(generic):  # as in `Flag[int]`
+            self._type_arguments = dict(zip(generic.__parameters__, get_args(model), strict=False))
+            model = generic
         self._model: Any = model
         self._is_pydantic = _pydantic_fields(model) is not None
         self._accepts_any_name = False
@@ -269,7 +274,7 @@ class SettingsModel(Generic[T]):
             parameters = inspect.signature(self._model).parameters
         except ValueError:
             raise _unsupported(f"{self.name} has no named arguments") from None
-        hints = _hints(self._model)
+        hints = {name: _substituted(hint, self._type_arguments) for name, hint in _hints(self._model).items()}
         for name, parameter in parameters.items():
             if parameter.kind is parameter.VAR_KEYWORD and dataclasses.is_dataclass(self._model):
                 for field in dataclasses.fields(self._model):
@@ -367,6 +372,16 @@ def _hints(model: Any) -> dict[str, Any]:
             f"`model` is not supported: an annotation of {type_name(model)} cannot be resolved ({error}). "
             "Define or import that type at the top level of the model's module"
         ) from None
+
+
+def _substituted(hint: Any, type_arguments: Mapping[object, object]) -> Any:
+    """Replace the type variables in a hint such as `T` or `list[T]`."""
+    if isinstance(hint, TypeVar):
+        return type_arguments.get(hint, hint)
+    variables = getattr(hint, "__parameters__", ())
+    if type_arguments and variables and get_origin(hint) is not None:
+        return hint[tuple(type_arguments.get(variable, variable) for variable in variables)]
+    return hint
 
 
 def _nested_model(hint: Any) -> Any:

@@ -11,7 +11,7 @@ from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Annotated, Any, Literal, NamedTuple, NewType
+from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypeVar
 
 import msgspec
 import pydantic
@@ -554,3 +554,21 @@ def test_a_validator_does_not_write_a_key_into_a_list_deep_inside_the_default(de
     assert ["db0", "db1"] == settings.value.db.tls.names
     settings.update([])
     assert ["db0"] == settings.value.db.tls.names
+
+
+Item = TypeVar("Item")
+
+
+@dataclass
+class Choice(Generic[Item]):
+    current: Item
+    others: list[Item]
+    debug: bool = True
+
+
+@pytest.mark.parametrize(("item", "text", "expected"), [(Mode, "fast", Mode.FAST), (str, "5", "5")])
+def test_a_generic_model_gets_its_type_arguments(item, text, expected):
+    settings = ValidSettings("", Choice[item])
+    values = {"current": text, "others": f'["{text}"]', "debug": "false"}
+    settings.update(Entry(key, value.encode(), 1) for key, value in values.items())
+    assert Choice(expected, [expected], debug=False) == settings.value
