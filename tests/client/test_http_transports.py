@@ -693,3 +693,25 @@ def test_a_request_with_its_own_timeout_leaves_a_dead_host(service, node, timeou
     ):
         node.register(service.name, dead.getsockname()[1], Meta={"zone": "a"})
         assert 200 == registry.http(service.name, prefer={"zone": "a"}).post("/", timeout=timeout).status
+
+
+@each_library
+def test_an_instance_with_a_malformed_host_name_is_skipped(service, library):
+    service.register(1, Address="127.0..1")
+    service.add(echoes)
+    assert (200, "POST /") == service.caller(library, by=first).send("POST", "/")
+
+
+async def test_async_httpx_retries_after_a_late_tls_alert(service, node, monkeypatch):
+    """With TLS 1.3, the rejection of a client's certificate arrives when the response is read."""
+
+    async def reject_once(pool, request):
+        monkeypatch.undo()
+        raise ssl.SSLError("tlsv1 alert unknown ca")
+
+    service.add(echoes, echoes)
+    monkeypatch.setattr(httpx.AsyncHTTPTransport, "handle_async_request", reject_once)
+    async with AsyncClient(node.address) as registry:
+        transport = plugins.httpx.AsyncServiceTransport(registry, service.name)
+        async with httpx.AsyncClient(transport=transport) as http:
+            assert 200 == (await http.get(f"http://{service.name}/")).status_code

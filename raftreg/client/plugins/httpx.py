@@ -3,6 +3,7 @@
 httpx sees only the URL with the service's name, so redirects, cookies and authentication work as for any host.
 """
 
+import ssl
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import aclosing, closing
 from dataclasses import dataclass
@@ -188,7 +189,8 @@ def _classify(error: Exception) -> AttemptFailure:
         return AttemptFailure.NOT_SENT
     if isinstance(error, httpx.ReadTimeout | httpx.WriteTimeout):
         return AttemptFailure.TIMED_OUT
-    if isinstance(error, httpx.NetworkError | httpx.RemoteProtocolError):
+    # The asynchronous pool does not wrap a TLS alert that arrives after the handshake.
+    if isinstance(error, httpx.NetworkError | httpx.RemoteProtocolError | ssl.SSLError):
         return AttemptFailure.SENT
     return AttemptFailure.LOCAL
 
@@ -199,11 +201,16 @@ class _InstanceUrl(httpx.URL):
     def __init__(self, url: httpx.URL, instance: ServiceInstance) -> None:
         super().__init__(url)
         self._instance = instance
+        try:
+            self._instance_host = instance.address.encode("idna")
+        except UnicodeError as error:
+            raise httpx.ConnectError(
+                f"{instance.id} is registered with an invalid address, {instance}"
+            ) from error
 
     @property
     def raw_host(self) -> bytes:
-        address = self._instance.address
-        return address.encode("ascii" if address.isascii() else "idna")
+        return self._instance_host
 
     @property
     def port(self) -> int:

@@ -165,6 +165,8 @@ class _ServicePool(HTTPAdapter):
 
 
 def _classify(error: Exception) -> AttemptFailure:
+    if isinstance(error, urllib3.exceptions.LocationParseError):
+        return AttemptFailure.NOT_SENT  # The instance is registered with an invalid address.
     # requests raises ConnectionError for nearly everything, and urllib3's exception inside has the details.
     cause = error.args[0] if error.args else None
     if isinstance(cause, urllib3.exceptions.MaxRetryError):
