@@ -171,3 +171,29 @@ async def test_get_state_can_make_a_new_channel_connect(node):
             while (state := channel.get_state(try_to_connect=True)) is not grpc.ChannelConnectivity.READY:
                 await channel.wait_for_state_change(state)
             assert grpc.ChannelConnectivity.READY is channel.get_state()
+
+
+async def test_closing_with_a_grace_period_lets_a_new_call_finish(node):
+    async with greeter(b"a") as port, AsyncClient(node.address) as registry:
+        node.register("graceful-greeter", port)
+        channel = plugins.grpc.channel("graceful-greeter", registry=registry)
+        call = channel.unary_unary("/shop.Greeter/Greet")(b"", timeout=20)
+        await channel.close(grace=20)
+        assert b"a" == await call
+
+
+async def test_instrumentation_does_not_remove_the_reconnect_limit(node, monkeypatch):
+    def instrumented(target, **arguments):
+        options_by_target[target] = dict(arguments.get("options", ()))
+        return original(target, **arguments)
+
+    options_by_target = {}
+    original = grpc.aio.insecure_channel
+    create_channel = plugins.grpc.channel  # imports the plugin first
+    monkeypatch.setattr(grpc.aio, "insecure_channel", instrumented)
+    async with greeter(b"a") as port, AsyncClient(node.address) as registry:
+        node.register("traced-greeter", port)
+        async with create_channel("traced-greeter", registry=registry) as channel:
+            await asyncio.to_thread(channel.get_state, try_to_connect=True)
+            await channel.channel_ready()
+    assert 2000 == options_by_target[f"127.0.0.1:{port}"]["grpc.max_reconnect_backoff_ms"]

@@ -6,6 +6,7 @@ instance's channel.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final, Literal
@@ -28,6 +29,7 @@ _POLL_S: Final = 0.05
 # By default, grpcio waits up to two minutes to reconnect to an address, even in a new channel. Calls to an instance
 # that is healthy again would fail for that long.
 _RECONNECT_OPTIONS: Final = (("grpc.max_reconnect_backoff_ms", 2000), ("grpc.use_local_subchannel_pool", 1))
+_DEFAULT_OPEN: Final = grpc.aio.insecure_channel  # Instrumentation may replace that function later.
 _STATE: Final = grpc.ChannelConnectivity
 
 # The statuses that correspond to HTTP's 5xx. Any other error, such as NOT_FOUND, is a working instance's response.
@@ -58,7 +60,7 @@ def channel(
     by: Picker = round_robin,
     prefer: Mapping[str, str] | None = None,
     registry: AsyncClient | None = None,
-    open_channel: Callable[[str], Any] = grpc.aio.insecure_channel,
+    open_channel: Callable[[str], Any] = _DEFAULT_OPEN,
 ) -> "FollowingChannel":
     """Return a channel that balances calls over a service's instances. A started call stays on its instance.
 
@@ -82,7 +84,7 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
             service, choice.get("tag"), choice.get("by", round_robin), choice.get("prefer") or {}
         )
         self._open = open_channel
-        if open_channel is grpc.aio.insecure_channel:
+        if open_channel in (_DEFAULT_OPEN, grpc.aio.insecure_channel):
             self._open = _open_insecure_channel
         self._registry = registry or AsyncClient()
         self._owns_registry = registry is None
@@ -91,7 +93,7 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         self._connect_deadlines: dict[str, float] = {}  # by host:port
         self._closing: set[asyncio.Task[None]] = set()
         self._recording: set[asyncio.Task[None]] = set()
-        self._connecting: asyncio.Task[None] | None = None
+        self._connecting: Future[None] | None = None
         interceptors = [
             interceptor(self._redirect)
             for interceptor in (_UnaryUnary, _UnaryStream, _StreamUnary, _StreamStream)
@@ -118,10 +120,10 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
 
     async def close(self, grace: float | None = None) -> None:
         """Close the channel, cancelling the calls that remain after `grace` seconds."""
-        self._is_closed = True
+        await self._base.close(grace)
+        self._is_closed = True  # Until now, calls that had just begun could still look for an instance.
         if self._connecting is not None:
             self._connecting.cancel()
-        await self._base.close(grace)
         for task in self._closing:
             task.cancel()
         for one in self._channels.values():
@@ -133,7 +135,9 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
     def get_state(self, try_to_connect: bool = False) -> Any:
         """Return READY if there is a connection to an instance."""
         if try_to_connect and not self._is_closed and (self._connecting is None or self._connecting.done()):
-            self._connecting = asyncio.create_task(self._connect_in_background())
+            self._connecting = asyncio.run_coroutine_threadsafe(
+                self._connect_in_background(), self._base._loop
+            )
         states = {one.get_state(try_to_connect) for one in self._channels.values()}
         return _STATE.READY if _STATE.READY in states else next(iter(states), _STATE.IDLE)
 
