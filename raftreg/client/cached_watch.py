@@ -56,8 +56,7 @@ class CachedWatch:
         self._store_more = store_more
         self._disk_cache = disk_cache
         self._cache_key = cache_key
-        # A program with other addresses expects another cluster, and must not take that for a replacement.
-        self._cluster_key = f"cluster {cache_key} {','.join(sorted(requests.urls))}"
+        self._cluster_key = f"cluster {cache_key}"
         self._applied: list[Row] | None = None
         self._stored: list[Row] | None = None
         self._has_written = False  # whether a response has been passed to the disk cache
@@ -117,6 +116,7 @@ class CachedWatch:
         if self.has_data or self._disk_cache.is_used:
             await self._wakeup.until(is_decided, _FALLBACK_S)
             await self._fall_back_to_disk()
+            self._report_if_from_disk(_FALLBACK_S)
         if not self.has_data:
             await self._wakeup.until(is_decided, timeout_s)
         await self._finish_loading(timeout_s)
@@ -128,9 +128,10 @@ class CachedWatch:
         whether the owner can start with the rows that it has.
         """
         clock = self._requests.clock
-        deadline = clock.now() + timeout_s
+        began = clock.now()
+        deadline = began + timeout_s
         is_decided = partial(self._is_decided, self.state.confirmed_at)
-        fall_back_at = clock.now() + min(timeout_s, _SLOW_NODE_S)
+        fall_back_at = began + min(timeout_s, _SLOW_NODE_S)
         while (remaining_s := fall_back_at - clock.now()) > 0:
             # Failed attempts cause no notification, so check for them at intervals.
             is_done = await self._wakeup.until(is_decided, min(_FALLBACK_S, remaining_s))
@@ -142,7 +143,13 @@ class CachedWatch:
             await self._wakeup.until(is_decided, max(0.0, deadline - clock.now()))
         if not (self._has_response or is_usable()):
             raise self._error(timeout_s)
+        self._report_if_from_disk(round(clock.now() - began, 1))
         await self._finish_loading(timeout_s)
+
+    def _report_if_from_disk(self, waited_s: float) -> None:
+        """Report the outage now, because a short program would end before the watch does so."""
+        if self.has_data and not self._has_response:
+            self.state.fail(self._error(waited_s))
 
     @property
     def _has_response(self) -> bool:

@@ -44,6 +44,10 @@ class _SettingsRows(FollowedRows):
         self._prefix = prefix
         self._model = model
 
+    def _is_needed(self, row: Row) -> bool:
+        name = relative_key(entry_of(row), self._prefix)
+        return bool(name and self._model.find(name))
+
     async def _why_incomplete(self, reply: Reply, current: list[Row]) -> Denied | None:
         """Return an error if ACLs may hide the key of a field that has no value in the response."""
         model = self._model
@@ -74,8 +78,6 @@ class FollowedSettings(Generic[T]):
         prefix = plain_text(prefix)
         self._settings = ValidSettings(prefix, model)
         self._watches = requests.watches
-        self._clock = requests.clock
-        self._created_at = requests.clock.now()
         self._instance = instance
         self._is_closed = False
         self._has_tried_defaults = False
@@ -85,7 +87,8 @@ class FollowedSettings(Generic[T]):
         # Instances that share a cache must not load each other's staged values.
         cache_key = f"config {prefix}" if instance is None else f"staged {instance} {prefix}"
         self._disk_cache = kept
-        self._valid_values_key = f"valid {model.__module__}.{model.__qualname__} {cache_key}"
+        model_name = f"{getattr(model, '__module__', '')}.{getattr(model, '__qualname__', '')}"
+        self._valid_values_key = f"valid {model_name} {cache_key}"
         self._watch = CachedWatch(
             requests,
             subject=f'configuration under "{prefix}"',
@@ -104,9 +107,7 @@ class FollowedSettings(Generic[T]):
         state = self._watch.state
         # A watch that does not run cannot report that itself.
         if state.age > STALE_S and state.failure is None and not self._is_closed:
-            is_new = self._clock.now() - self._created_at < STALE_S  # Its age is that of the disk cache.
-            if not is_new:
-                state.fail(_LOOP_STOPPED)
+            state.fail(_LOOP_STOPPED)
         return self._settings.value
 
     @value.setter

@@ -73,9 +73,10 @@ class ValidSettings(Generic[T]):
 
     def assume(self, values: dict[str, bytes], current: Iterable[Entry]) -> None:
         """Begin with an earlier program's `in_use` as the last valid values, if they suit this model."""
-        if self._try(self._convert_all(values)) is not None:
-            # This release of the program may require more keys.
-            self._try(self._convert_all({entry.key: entry.value for entry in current} | values))
+        earlier = self._convert_all(values)
+        if self._try(earlier) is not None:
+            # This release of the program may require more keys, or have another type for one.
+            self._try(self._convert_all({entry.key: entry.value for entry in current}) | earlier)
 
     def _convert_all(self, values: dict[str, bytes]) -> _Settings:
         settings: _Settings = {}

@@ -4,12 +4,13 @@ import asyncio
 import os
 import time
 from dataclasses import dataclass, make_dataclass
+from functools import partial
 
 import pytest
 from aiohttp import ClientSession, web
 
 from raftreg.client import AsyncClient, Client, Delete, Put, Unavailable
-from tests.client.following import Pool
+from tests.client.following import Pool, logged
 from tests.client.listening import Program
 
 
@@ -111,13 +112,15 @@ def test_a_program_waits_for_a_node_if_the_cache_lacks_a_required_key(node, kv, 
         )
 
 
-def test_an_old_cache_is_not_taken_for_a_paused_program(node, kv, tmp_path, caplog):
+def test_a_short_program_warns_that_it_uses_the_cache(node, kv, tmp_path, caplog):
     kv.put("old-cache/size", "5")
     run_briefly(node.address, tmp_path, "old-cache/", Pool)
     for file in tmp_path.iterdir():
         os.utime(file, (0, 0))
     assert Pool(5) == run_briefly("127.0.0.1:1", tmp_path, "old-cache/", Pool)
-    assert "paused" not in caplog.text
+    (warning,) = logged(caplog, "WARNING")
+    assert "is not up to date" in warning
+    assert "127.0.0.1:1" in warning
 
 
 def test_cache_dir_may_begin_with_a_tilde(node, tmp_path, monkeypatch):
@@ -125,3 +128,15 @@ def test_cache_dir_may_begin_with_a_tilde(node, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     run_briefly(node.address, "~/cache", "tilde/", Pool)
     assert ["cache"] == [file.name for file in tmp_path.iterdir()]
+
+
+def test_a_short_program_warns_that_its_lookup_is_from_the_cache(node, tmp_path, caplog):
+    node.register("looked-up-once", 1)
+    for address in (node.address, "127.0.0.1:1"):
+        with Client(address, cache_dir=tmp_path) as registry:
+            assert 1 == len(registry.lookup("looked-up-once"))
+    assert logged(caplog, "WARNING", "The lookup of looked-up-once is not up to date")
+
+
+def test_a_partial_function_can_be_a_model(node, tmp_path):
+    assert Pool(3) == run_briefly(node.address, tmp_path, "partial/", partial(Pool, size=3))

@@ -146,6 +146,14 @@ def test_restart_keeps_a_setting_that_a_partly_filled_cluster_lacks(tmp_path):
                 eventually(lambda: "lacks pool/size" in str(registry.health().watches[0].error))
 
 
+def test_cached_settings_survive_a_new_cluster_at_another_address(tmp_path):
+    with DevNode() as old, DevNode() as new:
+        fill_cache(old, tmp_path)
+        with Client(new.address, cache_dir=tmp_path) as registry:
+            assert Pool(5, "7") == registry.config("pool/", Pool).value
+            assert not registry.health().ok
+
+
 def test_disk_cache_does_not_undo_a_deletion(tmp_path):
     with DevNode() as node:
         fill_cache(node, tmp_path)
