@@ -11,9 +11,12 @@ from typing import Any
 
 
 def current_worker() -> Any:
-    """Return gunicorn's object for this worker process, or None. The handler of SIGUSR1 is one of its methods."""
-    owner = getattr(signal.getsignal(signal.SIGUSR1), "__self__", None)
-    return owner if getattr(owner, "ppid", None) == os.getppid() else None
+    """Return gunicorn's object for this worker process, or None. Its methods are the signal handlers."""
+    for number in (signal.SIGUSR1, signal.SIGABRT):  # The application may have taken one of these signals.
+        owner = getattr(signal.getsignal(number), "__self__", None)
+        if getattr(owner, "ppid", None) == os.getppid():
+            return owner
+    return None
 
 
 def is_worker() -> bool:

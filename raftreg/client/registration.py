@@ -38,7 +38,7 @@ _RETRY_S: Final = 1.0  # after a failure, and while the application is not ready
 _FAILOVER_S: Final = 5.0  # heartbeats that keep failing for this long are an outage
 _DEREGISTER_S: Final = 2.0  # timeout for deregistration; after that the TTL expires
 _REPLACEMENT_WAIT_S: Final = (
-    0.25  # for each step of replacing a worker, since the server's requests queue meanwhile
+    0.25  # for a pending registration, since requests queue while a worker is replaced
 )
 _STARTUP_TTL_S: Final = 30.0  # TTL while a replacement worker loads; the server queues connections meanwhile
 _DEREGISTER_AFTER: Final = "1m"  # An instance without heartbeats is removed after this time.
@@ -182,6 +182,8 @@ class RegisteredProgram:
         self._finished = asyncio.Event()
         self._heartbeat_task: asyncio.Task[None] | None = None
         self._server_watch: asyncio.Task[None] | None = None
+        self._is_replacement = worker is not None and worker.is_replacement
+        self._sending: asyncio.Future[None] | None = None  # done once a replacement has begun to register
         self._leaving: asyncio.Task[bool] | None = None
         self._is_leave_called = False
         self._pid = os.getpid()  # of the process that enters the block
@@ -207,14 +209,16 @@ class RegisteredProgram:
             stopping.come_first()  # servers install their signal handlers before they run start-up hooks
         started: asyncio.Future[None] = self.loop.create_future()
         self._heartbeat_task = asyncio.create_task(self._run(started), name=f"raftreg: {self._state.subject}")
-        is_replacement = self._worker is not None and self._worker.is_replacement
+        # The task ends first if a required registration fails, or if a signal arrives.
+        outcomes = {started, self._heartbeat_task}
         try:
-            # The task ends first if a required registration fails, or if a signal arrives.
-            await asyncio.wait(
-                {started, self._heartbeat_task},
-                timeout=_REPLACEMENT_WAIT_S if is_replacement else None,
-                return_when=asyncio.FIRST_COMPLETED,
-            )
+            if self._is_replacement:
+                # Only the wait for the nodes is cut short. A worker must not end before `ready` lets it register.
+                self._sending = self.loop.create_future()
+                await asyncio.wait({*outcomes, self._sending}, return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait(outcomes, timeout=_REPLACEMENT_WAIT_S, return_when=asyncio.FIRST_COMPLETED)
+            else:
+                await asyncio.wait(outcomes, return_when=asyncio.FIRST_COMPLETED)
             if self._heartbeat_task.done() and not self._heartbeat_task.cancelled():
                 self._heartbeat_task.result()
         except BaseException:
@@ -269,7 +273,10 @@ class RegisteredProgram:
                 {self._heartbeat_task}, timeout=_REPLACEMENT_WAIT_S if may_be_replaced else _DEREGISTER_S
             )
             self._heartbeat_task.cancel()
-        was_registered = self.registered
+        has_confirmation = self.registered
+        was_registered = (
+            has_confirmation or self._is_replacement
+        )  # An earlier worker has registered the instance.
         self.registered = False
         try:
             if self.id is None or not (self._maybe_registered or self._worker):
@@ -281,7 +288,7 @@ class RegisteredProgram:
                 remaining = await self._worker.leave(told=is_explicit)
             if remaining is AfterWorkerExit.NOTHING:
                 await self._send_deregistration()
-            elif remaining is AfterWorkerExit.A_GAP and self._maybe_registered:
+            elif remaining is AfterWorkerExit.A_GAP and has_confirmation:
                 await self._extend_ttl()
         except RaftregError as failure:
             log.warning("cannot deregister %s, so it expires with its TTL: %s", self.id, failure)
@@ -293,7 +300,8 @@ class RegisteredProgram:
     async def _extend_ttl(self) -> None:
         """Keep the instance passing while the server loads its next worker."""
         try:
-            async with asyncio.timeout(_REPLACEMENT_WAIT_S):
+            # This must leave time for a second node. Otherwise a hung one could apply the write after the successor's.
+            async with asyncio.timeout(_DEREGISTER_S):
                 await self._register(max(self._spec.ttl, _STARTUP_TTL_S))
         except TimeoutError:
             log.info("No node has confirmed a longer TTL for %s while its worker is replaced.", self.id)
@@ -448,6 +456,8 @@ class RegisteredProgram:
         maybe_registered_before = self._maybe_registered
         # Set before the request, which may take effect even if it is cancelled or its outcome is unknown.
         self._maybe_registered = True
+        if self._sending is not None and not self._sending.done():
+            self._sending.set_result(None)
         try:
             await self._requests.send(request, self._timeout_s, once=once)
         except (Refused, Unavailable):  # Both mean that nothing was written.

@@ -2,8 +2,9 @@
 
 import asyncio
 import threading
+import time
 
-from aiohttp import web
+from aiohttp import ClientSession, web
 
 
 class Program:
@@ -47,3 +48,33 @@ class Program:
     async def _answer(self, request):
         self.count += 1
         return web.json_response({"port": self.port, "path": request.path, "host": request.headers["Host"]})
+
+
+class Gateway(Program):
+    """Passes requests on to a node. It can delay them, or pretend that the cluster has no leader."""
+
+    delay_s = 0
+    leaderless_until = 0
+
+    def __init__(self, node):
+        super().__init__(self._forward)
+        self._node = node
+        self.paths = []
+
+    @property
+    def address(self):
+        return f"127.0.0.1:{self.port}"
+
+    async def _forward(self, request):
+        self.paths.append(request.path)
+        body = await request.read()
+        await asyncio.sleep(self.delay_s)
+        target = request.rel_url.without_query_params("index")  # A blocking query would delay the shutdown.
+        async with (
+            ClientSession() as session,
+            session.request(request.method, f"http://{self._node.address}{target}", data=body) as reply,
+        ):
+            headers = {name: value for name, value in reply.headers.items() if name.startswith("X-")}
+            if time.monotonic() < self.leaderless_until:
+                return web.Response(status=503, text="No cluster leader", headers=headers)
+            return web.Response(status=reply.status, body=await reply.read(), headers=headers)

@@ -7,11 +7,10 @@ from dataclasses import dataclass, make_dataclass
 from functools import partial
 
 import pytest
-from aiohttp import ClientSession, web
 
 from raftreg.client import AsyncClient, Client, Delete, Put, Unavailable
 from tests.client.following import Pool, logged
-from tests.client.listening import Program
+from tests.client.listening import Gateway
 
 
 @dataclass
@@ -24,33 +23,6 @@ class Required:
 # The same class in a later release of the program
 NextRelease = make_dataclass("Required", [("size", int), ("user", str), ("limit", int, 0)])
 NextRelease.__module__ = Required.__module__
-
-
-class Gateway(Program):
-    """Passes reads on to a node. It can delay them, or pretend that the cluster has no leader."""
-
-    delay_s = 0
-    leaderless_until = 0
-
-    def __init__(self, node):
-        super().__init__(self._forward)
-        self._node = node
-
-    @property
-    def address(self):
-        return f"127.0.0.1:{self.port}"
-
-    async def _forward(self, request):
-        await asyncio.sleep(self.delay_s)
-        target = request.rel_url.without_query_params("index")  # A blocking query would delay the shutdown.
-        async with (
-            ClientSession() as session,
-            session.get(f"http://{self._node.address}{target}") as reply,
-        ):
-            headers = {name: value for name, value in reply.headers.items() if name.startswith("X-")}
-            if time.monotonic() < self.leaderless_until:
-                return web.Response(status=503, text="No cluster leader", headers=headers)
-            return web.Response(status=reply.status, body=await reply.read(), headers=headers)
 
 
 def run_briefly(address, folder, prefix, model, **options):

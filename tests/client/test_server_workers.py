@@ -1,5 +1,6 @@
 """A server stays correctly registered while its workers are busy, replaced, or forked from a master."""
 
+import asyncio
 import os
 import signal
 import socket
@@ -8,11 +9,13 @@ from contextlib import ExitStack
 
 import pytest
 
-from raftreg.client import Client, ports, uwsgi_hooks
+from raftreg.client import AsyncClient, Client, ports, uwsgi_hooks
 from raftreg.client.plugins.workers import Worker
-from raftreg.client.registration import AfterWorkerExit
+from raftreg.client.registration import AfterWorkerExit, InstanceSpec
+from tests.asynchronous import until
 from tests.client.conftest import Registrar
 from tests.client.following import Consumer, eventually
+from tests.client.listening import Gateway
 from tests.client.servers import (
     GUNICORN,
     SERVERS,
@@ -114,13 +117,14 @@ def test_ready_is_accepted_if_uwsgi_has_cheap_turned_off(node, registry, tmp_pat
 
 
 REQUIRED_APPLICATION = """
-import json, os
+import json, os, signal
 from fastapi import FastAPI
 from raftreg.client import AsyncClient, Client, plugins
 
 options = {"port": int(os.environ["PORT"]), "required": True}
 
 def wsgi():
+    signal.signal(signal.SIGUSR1, lambda number, frame: None)  # as for dumping stacks
     def describe(environ, start_response):
         start_response("200 OK", [])
         return [json.dumps({"limit": 0, "pid": os.getpid()}).encode()]
@@ -304,3 +308,54 @@ async def test_a_uwsgi_worker_that_cannot_see_its_master_leaves_the_instance_to_
     remaining = await worker.leave(told=False)
     worker.close()
     assert AfterWorkerExit.A_GAP is remaining
+
+
+class Replacement:
+    """The only worker of a server that has started."""
+
+    is_replacement = True
+    told = None
+
+    async def leave(self, *, told):
+        self.told = told
+        return AfterWorkerExit.A_GAP
+
+    async def is_port_foreign(self):
+        return False
+
+    async def until_server_stops(self):
+        await asyncio.Event().wait()
+
+    def close(self):
+        pass
+
+
+async def test_a_replacement_waits_for_ready_but_not_for_a_silent_node():
+    async def ready():
+        await asyncio.sleep(0.5)
+        results.append(True)
+        return True
+
+    results = []
+    worker = Replacement()
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        port = silent.getsockname()[1]
+        async with AsyncClient(f"127.0.0.1:{port}", timeout=600) as registry:
+            program = registry._registered_program(InstanceSpec("pending", port, ready=ready), worker)
+            async with program:
+                assert [True] == results
+    assert worker.told is False, "a pending registration is no sign of a stop signal"
+
+
+async def test_the_longer_ttl_for_a_gap_reaches_a_second_node(node):
+    """A hung node would apply an abandoned write later, and undo the registration of the next version."""
+    with Gateway(node) as first, Gateway(node) as second, socket.create_server(("127.0.0.1", 0)) as server:
+        spec = InstanceSpec("extended", server.getsockname()[1])
+        async with AsyncClient([first.address, second.address]) as client:
+            program = client._registered_program(spec, Replacement())
+            async with program:
+                await until(lambda: program.registered)
+                for gateway in (first, second):
+                    gateway.delay_s = 1.5
+                    gateway.paths.clear()
+        assert all("/v1/agent/service/register" in gateway.paths for gateway in (first, second))
