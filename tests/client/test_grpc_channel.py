@@ -1,6 +1,7 @@
 """A gRPC channel avoids an instance that it cannot connect to, or whose calls fail."""
 
 import asyncio
+import dataclasses
 import socket
 from contextlib import ExitStack, asynccontextmanager
 
@@ -19,8 +20,15 @@ async def greeter(name, port=0, *, delay_s=0, status=grpc.StatusCode.OK):
         context.set_code(status)
         return name
 
+    async def echo(requests, context):
+        async for request in requests:
+            yield request
+
     server = grpc.aio.server()
-    methods = {"Greet": grpc.unary_unary_rpc_method_handler(greet)}
+    methods = {
+        "Greet": grpc.unary_unary_rpc_method_handler(greet),
+        "Echo": grpc.stream_stream_rpc_method_handler(echo),
+    }
     server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("shop.Greeter", methods)])
     port = server.add_insecure_port(f"127.0.0.1:{port}")
     await server.start()
@@ -197,3 +205,56 @@ async def test_instrumentation_does_not_remove_the_reconnect_limit(node, monkeyp
             await asyncio.to_thread(channel.get_state, try_to_connect=True)
             await channel.channel_ready()
     assert 2000 == options_by_target[f"127.0.0.1:{port}"]["grpc.max_reconnect_backoff_ms"]
+
+
+@asynccontextmanager
+async def connected(node):
+    """Yield a channel to one instance."""
+    async with greeter(b"a") as port, AsyncClient(node.address) as registry:
+        node.register(f"greeter-{port}", port)
+        async with plugins.grpc.channel(f"greeter-{port}", registry=registry) as opened:
+            yield opened
+
+
+async def test_a_written_message_may_be_reused(node):
+    async with connected(node) as channel:
+        echo = channel.stream_stream("/shop.Greeter/Echo", request_serializer=bytes)
+        assert isinstance(echo, grpc.aio.StreamStreamMultiCallable)
+        call = echo(timeout=20)
+        message = bytearray(1)
+        for number in range(4):
+            message[0] = number
+            await call.write(message)
+        await call.done_writing()
+        assert [0, 1, 2, 3] == [response[0] async for response in call]
+
+
+async def test_a_cancelled_read_does_not_look_like_the_end_of_the_stream(node):
+    async with connected(node) as channel:
+        call = channel.stream_stream("/shop.Greeter/Echo")(timeout=20)
+        await call.write(b"first")
+        assert b"first" == await call.read()
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(call.read(), 0.05)
+        with pytest.raises(asyncio.CancelledError):
+            await call.read()
+
+
+async def test_a_call_does_not_wait_for_an_instance_that_died_after_it_was_chosen(node, monkeypatch):
+    async with connected(node) as channel:
+
+        async def find_dead_instance(wait_for_ready):
+            return dataclasses.replace(await find(wait_for_ready=wait_for_ready), port=1)
+
+        find = channel._find
+        monkeypatch.setattr(channel, "_find", find_dead_instance)
+        with pytest.raises(grpc.aio.AioRpcError) as raised:
+            await channel.unary_unary("/shop.Greeter/Greet")(b"", wait_for_ready=True, timeout=20)
+        assert grpc.StatusCode.UNAVAILABLE == raised.value.code()
+
+
+async def test_a_channel_can_be_closed_twice_at_once(node):
+    async with connected(node) as channel:
+        await channel.channel_ready()
+        await asyncio.gather(channel.close(1), channel.close(1))
+        assert grpc.ChannelConnectivity.SHUTDOWN is channel.get_state()

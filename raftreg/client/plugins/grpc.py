@@ -5,10 +5,12 @@ instance's channel.
 """
 
 import asyncio
+import copy
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
+from functools import cache
 from typing import Any, Final, Literal
 
 import grpc.aio
@@ -126,7 +128,7 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
             self._connecting.cancel()
         for task in self._closing:
             task.cancel()
-        for one in self._channels.values():
+        for one in list(self._channels.values()):
             await one.close(grace)
         self._channels.clear()
         if self._owns_registry:
@@ -134,7 +136,9 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
 
     def get_state(self, try_to_connect: bool = False) -> Any:
         """Return READY if there is a connection to an instance."""
-        if try_to_connect and not self._is_closed and (self._connecting is None or self._connecting.done()):
+        if self._is_closed:
+            return _STATE.SHUTDOWN
+        if try_to_connect and (self._connecting is None or self._connecting.done()):
             self._connecting = asyncio.run_coroutine_threadsafe(
                 self._connect_in_background(), self._base._loop
             )
@@ -165,7 +169,9 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         name = _MethodName(method.encode() if isinstance(method, str) else method)
         name.serializer = request_serializer
         name.deserializer = response_deserializer
-        return create(name, request_serializer, response_deserializer)
+        stub_method = create(name, request_serializer, response_deserializer)
+        stub_method.__class__ = _stub_method_class(stub_method.__class__)
+        return stub_method
 
     async def _redirect(self, call_type: _CallType, details: Any, request: Any) -> Any:
         """Start an intercepted call on the channel of an instance. Finding one counts toward the call's timeout."""
@@ -187,7 +193,7 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
             timeout=None if deadline is None else max(0.0, deadline - loop.time()),
             metadata=details.metadata,
             credentials=details.credentials,
-            wait_for_ready=details.wait_for_ready,
+            wait_for_ready=False,  # `_find` has waited. This channel would wait for its one address, even if dead.
         )
         if call_type == "unary_unary":  # A stream may last for hours, and end with a deadline as planned.
             self._record_outcome(call, instance)
@@ -326,6 +332,46 @@ class _StreamUnary(_Interceptor, grpc.aio.StreamUnaryClientInterceptor):  # type
 class _StreamStream(_Interceptor, grpc.aio.StreamStreamClientInterceptor):  # type: ignore[misc]
     async def intercept_stream_stream(self, proceed: Any, details: Any, requests: Any) -> Any:
         return await self._redirect("stream_stream", details, requests)
+
+
+@cache
+def _stub_method_class(original: type) -> type:
+    """Return a subclass of grpcio's callable, whose streams behave as on a channel without interceptors.
+
+    Objects are switched to these subclasses, because a wrapper would fail other libraries' `isinstance` checks.
+    """
+
+    class StubMethod(original):  # type: ignore[misc]
+        def __call__(self, *arguments: Any, **options: Any) -> Any:
+            call = super().__call__(*arguments, **options)
+            if hasattr(call, "write"):
+                call.__class__ = _copying_writer_class(call.__class__)
+            if hasattr(call, "read"):
+                call.__class__ = _direct_reader_class(call.__class__)
+            return call
+
+    return StubMethod
+
+
+@cache
+def _copying_writer_class(original: type) -> type:
+    class CopyingWriter(original):  # type: ignore[misc]
+        async def write(self, request: Any) -> None:
+            """The original serializes a message only after it has returned, when the caller may have reused it."""
+            await super().write(copy.deepcopy(request))
+
+    return CopyingWriter
+
+
+@cache
+def _direct_reader_class(original: type) -> type:
+    class DirectReader(original):  # type: ignore[misc]
+        async def read(self) -> Any:
+            """After a cancelled read, the original reports a normal end of the stream."""
+            call = await self._interceptors_task
+            return await call.read()
+
+    return DirectReader
 
 
 def _open_insecure_channel(place: str) -> Any:
