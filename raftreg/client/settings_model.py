@@ -57,11 +57,14 @@ class SettingsModel(Generic[T]):
 
     def __init__(self, model: Callable[..., T], outer: tuple[object, ...] = ()) -> None:
         """Raises TypeError if `model` is not supported. `outer` lists the models that contain this one."""
-        self._type_arguments: dict[object, object] = {}
+        self._type_arguments = _type_arguments(model)
         generic: Any = get_origin(model)
         if _is_record(generic):  # as in `Flag[int]`
-            self._type_arguments = dict(zip(generic.__parameters__, get_args(model), strict=False))
             model = generic
+        if self._type_arguments and hasattr(model, "__pydantic_fields__") and dataclasses.is_dataclass(model):
+            raise _unsupported(
+                "pydantic ignores the type arguments of a dataclass. Use a `BaseModel` instead"
+            )
         self._model: Any = model
         self._is_pydantic = _pydantic_fields(model) is not None
         self._accepts_any_name = False
@@ -372,6 +375,18 @@ def _hints(model: Any) -> dict[str, Any]:
             f"`model` is not supported: an annotation of {type_name(model)} cannot be resolved ({error}). "
             "Define or import that type at the top level of the model's module"
         ) from None
+
+
+def _type_arguments(model: object) -> dict[object, object]:
+    """Return what the type variables of a generic model and of its base classes stand for."""
+    generic: Any = get_origin(model) or model
+    if not _is_record(generic):
+        return {}
+    arguments = dict(zip(getattr(generic, "__parameters__", ()), get_args(model), strict=False))
+    for base in vars(generic).get("__orig_bases__", generic.__bases__):
+        for variable, argument in _type_arguments(base).items():
+            arguments.setdefault(variable, _substituted(argument, arguments))
+    return arguments
 
 
 def _substituted(hint: Any, type_arguments: Mapping[object, object]) -> Any:

@@ -572,3 +572,22 @@ def test_a_generic_model_gets_its_type_arguments(item, text, expected):
     values = {"current": text, "others": f'["{text}"]', "debug": "false"}
     settings.update(Entry(key, value.encode(), 1) for key, value in values.items())
     assert Choice(expected, [expected], debug=False) == settings.value
+
+
+def test_a_model_gets_the_type_arguments_of_its_base_class():
+    @dataclass
+    class Switch(Choice[bool]):
+        pass
+
+    settings = ValidSettings("", Switch)
+    settings.update([Entry("current", b"false", 1), Entry("others", b"[]", 1)])
+    assert settings.value.current is False
+
+
+def test_a_generic_pydantic_dataclass_is_rejected():
+    @pydantic.dataclasses.dataclass
+    class Flag(Generic[Item]):
+        value: Item
+
+    with pytest.raises(TypeError, match="Use a `BaseModel`"):
+        ValidSettings("", Flag[bool])
