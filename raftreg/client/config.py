@@ -44,10 +44,6 @@ class _SettingsRows(FollowedRows):
         self._prefix = prefix
         self._model = model
 
-    def _is_needed(self, row: Row) -> bool:
-        name = relative_key(entry_of(row), self._prefix)
-        return bool(name and self._model.find(name))
-
     async def _why_incomplete(self, reply: Reply, current: list[Row]) -> Denied | None:
         """Return an error if ACLs may hide the key of a field that has no value in the response."""
         model = self._model
@@ -78,6 +74,8 @@ class FollowedSettings(Generic[T]):
         prefix = plain_text(prefix)
         self._settings = ValidSettings(prefix, model)
         self._watches = requests.watches
+        self._clock = requests.clock
+        self._created_at = requests.clock.now()
         self._instance = instance
         self._is_closed = False
         self._has_tried_defaults = False
@@ -107,7 +105,9 @@ class FollowedSettings(Generic[T]):
         state = self._watch.state
         # A watch that does not run cannot report that itself.
         if state.age > STALE_S and state.failure is None and not self._is_closed:
-            state.fail(_LOOP_STOPPED)
+            is_new = self._clock.now() - self._created_at < STALE_S  # Its age is that of the disk cache.
+            if not is_new:
+                state.fail(_LOOP_STOPPED)
         return self._settings.value
 
     @value.setter

@@ -22,9 +22,8 @@ class DiskCache:
     """Stores one file per response. Its modification time is when a node last confirmed the response."""
 
     def __init__(self, directory: str | Path | None, clock: Clock) -> None:
-        self._directory = None if directory is None else Path(directory).expanduser()
+        self._directory = Path(directory).expanduser() if directory else None
         self._clock = clock
-        self._last: dict[str, bytes] = {}
         self._is_failing = False
 
     @property
@@ -36,14 +35,13 @@ class DiskCache:
         """Write a response, or touch its file if it is unchanged. I/O errors are only logged."""
         if self._directory is not None:
             try:
-                await run_blocking(self._store, self._file(name), body, self._last.get(name) == body)
+                await run_blocking(self._store, self._file(name), body)
             except OSError as error:
                 if not self._is_failing:
                     log.warning("cannot cache %s in %s: %s", name, self._directory, error.strerror)
                 self._is_failing = True
             else:
                 self._is_failing = False
-                self._last[name] = body
 
     async def load(self, name: str) -> tuple[bytes, float] | None:
         """Return a cached response and its age in seconds, or None."""
@@ -72,10 +70,10 @@ class DiskCache:
         return self._directory / f"{readable}-{digest}.json"
 
     @staticmethod
-    def _store(file: Path, body: bytes, is_unchanged: bool) -> None:
+    def _store(file: Path, body: bytes) -> None:
         """Replace the file atomically. If it has this body already, only reset its age, which is its mtime."""
-        if is_unchanged:
-            with contextlib.suppress(FileNotFoundError):
+        with contextlib.suppress(FileNotFoundError, PermissionError):
+            if file.read_bytes() == body:  # Another process may have written an older response.
                 os.utime(file)
                 return
         file.parent.mkdir(parents=True, exist_ok=True)

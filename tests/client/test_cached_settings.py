@@ -9,6 +9,8 @@ from functools import partial
 import pytest
 
 from raftreg.client import AsyncClient, Client, Delete, Put, Unavailable
+from raftreg.client.disk_cache import DiskCache
+from raftreg.clock import SystemClock
 from tests.client.following import Pool, logged
 from tests.client.listening import Gateway
 
@@ -112,3 +114,18 @@ def test_a_short_program_warns_that_its_lookup_is_from_the_cache(node, tmp_path,
 
 def test_a_partial_function_can_be_a_model(node, tmp_path):
     assert Pool(3) == run_briefly(node.address, tmp_path, "partial/", partial(Pool, size=3))
+
+
+async def test_a_running_program_restores_an_entry_that_another_has_overwritten(tmp_path):
+    running, short_job = (DiskCache(tmp_path, SystemClock()) for _ in range(2))
+    await running.store("entry", b"2")
+    await short_job.store("entry", b"1")
+    await running.store("entry", b"2")
+    body, _age_s = await short_job.load("entry")
+    assert b"2" == body
+
+
+def test_an_empty_name_turns_the_cache_off(node, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    run_briefly(node.address, "", "no-cache/", Pool)
+    assert [] == list(tmp_path.iterdir())

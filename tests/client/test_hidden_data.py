@@ -163,16 +163,6 @@ def test_a_restarted_program_keeps_a_cached_setting_that_is_now_hidden(secured, 
             assert 5 == registry.config("pool/", Pool).value.size
 
 
-def test_a_hidden_key_that_is_no_field_is_dropped_from_the_cache(secured, tmp_path):
-    secured.call("PUT", "kv/pool/password", "secret")
-    for rules in (KEYS, KEYS + 'key "pool/password" { policy = "deny" }'):
-        secured.allow(rules)
-        with Client(secured.node.address, token=secured.token["SecretID"], cache_dir=tmp_path) as registry:
-            registry.config("pool/", Pool)
-            assert registry.health().ok
-    eventually(lambda: not any("pool/password" in file.read_text() for file in tmp_path.iterdir()))
-
-
 def test_rule_for_the_anonymous_token_hides_data_under_default_allow(secured):
     secured.call("PUT", "raftreg/acl/mode", {"Mode": "allow"})
     with Client(secured.node.address) as registry:

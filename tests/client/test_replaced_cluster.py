@@ -1,5 +1,6 @@
 """Data that was lost with its cluster is not taken for deleted."""
 
+import dataclasses
 import json
 import socket
 from dataclasses import replace
@@ -152,6 +153,15 @@ def test_cached_settings_survive_a_new_cluster_at_another_address(tmp_path):
         with Client(new.address, cache_dir=tmp_path) as registry:
             assert Pool(5, "7") == registry.config("pool/", Pool).value
             assert not registry.health().ok
+
+
+def test_another_model_of_the_prefix_does_not_erase_cached_settings(tmp_path):
+    other_model = dataclasses.make_dataclass("Other", [("colour", str, "")])
+    with DevNode() as old, DevNode() as new:
+        fill_cache(old, tmp_path)
+        with Client(new.address, cache_dir=tmp_path) as registry:
+            registry.config("pool/", other_model)
+            assert Pool(5, "7") == registry.config("pool/", Pool).value
 
 
 def test_disk_cache_does_not_undo_a_deletion(tmp_path):
