@@ -11,17 +11,14 @@ from typing import Any
 
 
 def current_worker() -> Any:
-    """Return gunicorn's object for this worker process, or None. Its methods are the signal handlers."""
-    for number in (signal.SIGUSR1, signal.SIGABRT):  # The application may have taken one of these signals.
-        owner = getattr(signal.getsignal(number), "__self__", None)
-        if getattr(owner, "ppid", None) == os.getppid():
-            return owner
-    return None
-
-
-def is_worker() -> bool:
-    """Return whether this is a worker process. `current_worker` misses aiohttp's, whose loop handles its signals."""
-    return current_worker() is not None or "gunicorn.workers.base" in _callers()
+    """Return gunicorn's object for this worker process, or None."""
+    # Its methods are signal handlers, unless the application or an event loop has taken those signals.
+    candidates = [
+        getattr(signal.getsignal(number), "__self__", None) for number in (signal.SIGUSR1, signal.SIGABRT)
+    ]
+    # An asynchronous worker is on the call stack, because the client runs on its loop.
+    candidates.append(_callers().get("gunicorn.workers.base"))
+    return next((one for one in candidates if getattr(one, "ppid", None) == os.getppid()), None)
 
 
 def current_master() -> Any:

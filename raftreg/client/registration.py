@@ -183,7 +183,6 @@ class RegisteredProgram:
         self._heartbeat_task: asyncio.Task[None] | None = None
         self._server_watch: asyncio.Task[None] | None = None
         self._is_replacement = worker is not None and worker.is_replacement
-        self._sending: asyncio.Future[None] | None = None  # done once a replacement has begun to register
         self._leaving: asyncio.Task[bool] | None = None
         self._is_leave_called = False
         self._pid = os.getpid()  # of the process that enters the block
@@ -209,16 +208,13 @@ class RegisteredProgram:
             stopping.come_first()  # servers install their signal handlers before they run start-up hooks
         started: asyncio.Future[None] = self.loop.create_future()
         self._heartbeat_task = asyncio.create_task(self._run(started), name=f"raftreg: {self._state.subject}")
-        # The task ends first if a required registration fails, or if a signal arrives.
-        outcomes = {started, self._heartbeat_task}
         try:
-            if self._is_replacement:
-                # Only the wait for the nodes is cut short. A worker must not end before `ready` lets it register.
-                self._sending = self.loop.create_future()
-                await asyncio.wait({*outcomes, self._sending}, return_when=asyncio.FIRST_COMPLETED)
-                await asyncio.wait(outcomes, timeout=_REPLACEMENT_WAIT_S, return_when=asyncio.FIRST_COMPLETED)
-            else:
-                await asyncio.wait(outcomes, return_when=asyncio.FIRST_COMPLETED)
+            # The task ends first if a required registration fails, or if a signal arrives.
+            await asyncio.wait(
+                {started, self._heartbeat_task},
+                timeout=_REPLACEMENT_WAIT_S if self._is_replacement else None,
+                return_when=asyncio.FIRST_COMPLETED,
+            )
             if self._heartbeat_task.done() and not self._heartbeat_task.cancelled():
                 self._heartbeat_task.result()
         except BaseException:
@@ -282,7 +278,7 @@ class RegisteredProgram:
             if self.id is None or not (self._maybe_registered or self._worker):
                 return False  # Another worker may have registered the instance.
             # A worker that exits before registering was signalled before our handler was installed.
-            is_explicit = is_explicit or not was_registered
+            is_explicit = is_explicit or not was_registered or stopping.missed_signal
             remaining = AfterWorkerExit.NOTHING
             if self._worker is not None:
                 remaining = await self._worker.leave(told=is_explicit)
@@ -456,8 +452,6 @@ class RegisteredProgram:
         maybe_registered_before = self._maybe_registered
         # Set before the request, which may take effect even if it is cancelled or its outcome is unknown.
         self._maybe_registered = True
-        if self._sending is not None and not self._sending.done():
-            self._sending.set_result(None)
         try:
             await self._requests.send(request, self._timeout_s, once=once)
         except (Refused, Unavailable):  # Both mean that nothing was written.

@@ -4,6 +4,7 @@ import asyncio
 import os
 import signal
 import socket
+import textwrap
 import time
 from contextlib import ExitStack
 
@@ -12,6 +13,7 @@ import pytest
 from raftreg.client import AsyncClient, Client, ports, uwsgi_hooks
 from raftreg.client.plugins.workers import Worker
 from raftreg.client.registration import AfterWorkerExit, InstanceSpec
+from raftreg.client.shutdown import stopping
 from tests.asynchronous import until
 from tests.client.conftest import Registrar
 from tests.client.following import Consumer, eventually
@@ -330,21 +332,46 @@ class Replacement:
         pass
 
 
-async def test_a_replacement_waits_for_ready_but_not_for_a_silent_node():
-    async def ready():
-        await asyncio.sleep(0.5)
-        results.append(True)
-        return True
+@pytest.mark.parametrize("missed_signal", [False, True])
+async def test_a_replacement_does_not_wait_for_its_registration(node, monkeypatch, missed_signal):
+    """`ready` may need the loaded application, and a name lookup may hang."""
 
-    results = []
+    async def ready():
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(type(stopping), "missed_signal", missed_signal)
     worker = Replacement()
-    with socket.create_server(("127.0.0.1", 0)) as silent:
-        port = silent.getsockname()[1]
-        async with AsyncClient(f"127.0.0.1:{port}", timeout=600) as registry:
-            program = registry._registered_program(InstanceSpec("pending", port, ready=ready), worker)
-            async with program:
-                assert [True] == results
-    assert worker.told is False, "a pending registration is no sign of a stop signal"
+    async with AsyncClient(node.address) as registry, asyncio.timeout(60):
+        spec = InstanceSpec("pending", node.port, address="127.0.0.1", ttl=600, drain=0, ready=ready)
+        async with registry._registered_program(spec, worker) as program:
+            assert not program.registered
+    assert worker.told is missed_signal, "a pending registration alone is no sign of a stop signal"
+
+
+def test_gunicorn_recognizes_a_worker_whose_loop_handles_its_signals(node, registry, tmp_path):
+    port = free_port()
+    service = f"aiohttp-{port}"
+    application = f"""
+        import os, time
+        from aiohttp import web
+        from raftreg.client import plugins
+        time.sleep(1)  # An application that loads faster would join before its predecessor has left.
+        async def describe(request):
+            return web.json_response({{"limit": 0, "pid": os.getpid()}})
+        app = web.Application()
+        app.router.add_get("/", describe)
+        app.cleanup_ctx.append(plugins.aiohttp.registered("{service}", port={port}, drain=0.1))
+    """
+    (tmp_path / "aiohttp_shop.py").write_text(textwrap.dedent(application))
+    command = f"-m gunicorn --reuse-port -k aiohttp.GunicornWebWorker -b 127.0.0.1:{port} aiohttp_shop:app"
+    with running(command, tmp_path, node) as server:
+        (old_worker,) = workers_that_see(0, port, 1)
+        eventually(lambda: registry.lookup(service))
+        lookups = Consumer(registry.watch(service))
+        server.send_signal(signal.SIGHUP)
+        eventually(lambda: not is_alive(old_worker))
+        workers_that_see(0, port, 1)
+        assert {1} == {len(instances) for instances in lookups.values}
 
 
 async def test_the_longer_ttl_for_a_gap_reaches_a_second_node(node):
