@@ -1,12 +1,11 @@
 """Long-running commands with a replaced cluster or a failing handler. tests/matrix has the other faults."""
 
-import asyncio
 import errno
 import json
 import os
-import signal
 import subprocess
 import sys
+import textwrap
 import threading
 import time
 from contextlib import ExitStack
@@ -14,7 +13,6 @@ from contextlib import ExitStack
 import pytest
 
 from raftreg.cli.events import run_at_bursts
-from raftreg.cli.following import _blocking
 from raftreg.cli.lock import SessionLock
 from raftreg.cli.outages import CommandWatchState
 from raftreg.cli.transport import Client, Timeouts, Unreachable, call_with_timeout, explain
@@ -301,14 +299,22 @@ def test_a_closed_connection_is_reported_in_whole_sentences(node, capsys):
 
 
 def test_a_signal_ends_an_idle_watch_even_if_it_does_not_interrupt_the_wait():
-    async def signal_own_thread():
-        await asyncio.sleep(0.2)
-        signal.pthread_kill(threading.get_ident(), signal.SIGINT)
-        await asyncio.sleep(10)
-        changes.append("change")
-        yield
-
-    changes = []
-    with pytest.raises(KeyboardInterrupt):
-        next(_blocking(signal_own_thread()))
-    assert [] == changes, "the signal took effect only with the next change"
+    """This needs a new process, because other tests may have changed signal handlers or masks."""
+    program = """
+        import asyncio, signal, threading
+        from raftreg.cli.following import _blocking
+        async def signal_own_thread():
+            await asyncio.sleep(0.2)
+            signal.pthread_kill(threading.get_ident(), signal.SIGINT)
+            await asyncio.sleep(10)
+            print("changed")
+            yield
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])
+        try:
+            next(_blocking(signal_own_thread()))
+        except KeyboardInterrupt:
+            print("interrupted")
+    """
+    printed = subprocess.check_output([sys.executable, "-c", textwrap.dedent(program)], text=True, timeout=60)
+    assert "interrupted\n" == printed
