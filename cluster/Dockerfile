@@ -7,6 +7,8 @@ COPY . /src
 # A separate virtual environment, so that packages installed by derived images cannot break raftreg.
 RUN python -m venv --without-pip /opt/raftreg \
     && pip --python /opt/raftreg/bin/python install --no-cache-dir '/src[kubernetes,nacos,xds]'
+# xds-protos requires grpcio for its stubs. raftreg uses only its messages, and serves them with grpclib.
+RUN pip --python /opt/raftreg/bin/python uninstall --yes grpcio
 
 FROM ${BASE}
 COPY --from=build /opt/raftreg /opt/raftreg

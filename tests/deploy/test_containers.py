@@ -46,6 +46,19 @@ def test_image_contains_the_kubernetes_client(engine):
         engine.docker("run", "--rm", "--read-only", "raftreg", "kubernetes", "sync", "--cluster=prod")
 
 
+def test_image_serves_xds_and_nacos(engine):
+    """The image leaves out a package that these extras require but do not use."""
+    listeners = ("--env=RAFTREG_XDS=0.0.0.0:8502", "--env=RAFTREG_NACOS=0.0.0.0:9500")
+    engine.docker("run", "--detach", "--name=extras", "--publish=8500:8500", *listeners, "raftreg")
+    try:
+        wait_until("the node is ready", lambda: answers(8500))
+        assert "raftreg" in engine.docker(
+            "exec", "extras", "raftreg", "envoy", "bootstrap", "--xds=127.0.0.1:8502"
+        )
+    finally:
+        engine.docker("rm", "--force", "--volumes", "extras")
+
+
 @pytest.mark.parametrize("restrictions", [(), ("--read-only", "--cap-drop=all")])
 def test_container_starts_and_stops_quickly_without_privileges(engine, restrictions):
     began = time.monotonic()
