@@ -22,7 +22,7 @@ class DiskCache:
     """Stores one file per response. Its modification time is when a node last confirmed the response."""
 
     def __init__(self, directory: str | Path | None, clock: Clock) -> None:
-        self._directory = Path(directory).expanduser() if directory else None
+        self._directory = None if directory is None else Path(directory).expanduser()
         self._clock = clock
         self._is_failing = False
 

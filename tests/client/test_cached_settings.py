@@ -125,7 +125,7 @@ async def test_a_running_program_restores_an_entry_that_another_has_overwritten(
     assert b"2" == body
 
 
-def test_an_empty_name_turns_the_cache_off(node, tmp_path, monkeypatch):
+def test_an_empty_name_means_the_working_directory(node, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    run_briefly(node.address, "", "no-cache/", Pool)
-    assert [] == list(tmp_path.iterdir())
+    run_briefly(node.address, "", "here/", Pool)
+    assert list(tmp_path.glob("config-here*.json"))
