@@ -20,9 +20,8 @@ from raftreg.errors import RaftregError
 T = TypeVar("T")
 
 _FALLBACK_S: Final = 0.5  # wait for a node this long before using old data
-_SLOW_NODE_S: Final = (
-    2.0  # the same for a first read that should be current; a server may be waiting for its worker
-)
+# The same for a first read that should be current. It stays short, because a server may be waiting for its worker.
+_SLOW_NODE_S: Final = 2.0
 _FIRST_WRITE_S: Final = 0.5  # a slow disk delays the first result no longer than this
 _STUCK_S: Final = 15.0  # report the application's code or the disk if it holds up a watch for this long
 _VALIDATION_STUCK: Final = (
@@ -43,17 +42,17 @@ class CachedWatch:
         disk_cache: DiskCache,
         cache_key: str,
         convert: Callable[[list[Row]], object],
-        store_more: Callable[[], Awaitable[None]] | None = None,
+        store_derived: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         """`convert` raises for rows that `apply` cannot read. It checks those from the disk cache.
 
-        `store_more` writes the owner's own entries to that cache, after each response.
+        `store_derived` caches what the owner has derived from the rows. It is called after each response.
         """
         self._requests = requests
         self._rows = rows
         self._apply = apply
         self._convert = convert
-        self._store_more = store_more
+        self._store_derived = store_derived
         self._disk_cache = disk_cache
         self._cache_key = cache_key
         self._cluster_key = f"cluster {cache_key}"
@@ -129,22 +128,31 @@ class CachedWatch:
         """
         clock = self._requests.clock
         began = clock.now()
-        deadline = began + timeout_s
-        is_decided = partial(self._is_decided, self.state.confirmed_at)
-        fall_back_at = began + min(timeout_s, _SLOW_NODE_S)
-        while (remaining_s := fall_back_at - clock.now()) > 0:
-            # Failed attempts cause no notification, so check for them at intervals.
-            is_done = await self._wakeup.until(is_decided, min(_FALLBACK_S, remaining_s))
-            if is_done or self._have_all_nodes_failed:
-                break
+
+        def can_start() -> bool:
+            # If a node's current rows are not usable, waiting would not help. The owner reports them.
+            return self._has_response or is_usable()
+
+        await self._until_decided_or_all_failed(min(timeout_s, _SLOW_NODE_S))
         await self._fall_back_to_disk()
-        if not self.has_data or not (self._has_response or is_usable()):
+        if not self.has_data or not can_start():
+            # The disk cache was of no use, so give the nodes the rest of the time.
             is_decided = partial(self._is_decided, self.state.confirmed_at)
-            await self._wakeup.until(is_decided, max(0.0, deadline - clock.now()))
-        if not (self._has_response or is_usable()):
+            await self._wakeup.until(is_decided, max(0.0, began + timeout_s - clock.now()))
+        if not can_start():
             raise self._error(timeout_s)
         self._report_if_from_disk(round(clock.now() - began, 1))
         await self._finish_loading(timeout_s)
+
+    async def _until_decided_or_all_failed(self, timeout_s: float) -> None:
+        clock = self._requests.clock
+        deadline = clock.now() + timeout_s
+        is_decided = partial(self._is_decided, self.state.confirmed_at)
+        while (remaining_s := deadline - clock.now()) > 0:
+            # Failed attempts cause no notification, so check for them at intervals.
+            is_done = await self._wakeup.until(is_decided, min(_FALLBACK_S, remaining_s))
+            if is_done or self._have_all_nodes_failed:
+                return
 
     def _report_if_from_disk(self, waited_s: float) -> None:
         """Report the outage now, because a short program would end before the watch does so."""
@@ -315,8 +323,8 @@ class CachedWatch:
             # While some rows are hidden or lost, the others still change, and a restart must not undo that.
             await self._disk_cache.store(self._cache_key, json.dumps(rows).encode())
         self._stored = rows
-        if self._store_more is not None and self.has_data:
-            await self._store_more()
+        if self._store_derived is not None and self.has_data:
+            await self._store_derived()
         if not self._has_written:
             self._has_written = True
             self._wakeup.notify()

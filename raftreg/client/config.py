@@ -95,7 +95,7 @@ class FollowedSettings(Generic[T]):
             disk_cache=kept,
             cache_key=cache_key,
             convert=lambda rows: [relative_key(entry_of(row), prefix) for row in rows],
-            store_more=self._store_valid_values,
+            store_derived=self._store_valid_values,
         )
 
     @property

@@ -37,9 +37,8 @@ _STARTUP_WAIT_S: Final = 5.0  # warn if the port is not listening after this lon
 _RETRY_S: Final = 1.0  # after a failure, and while the application is not ready
 _FAILOVER_S: Final = 5.0  # heartbeats that keep failing for this long are an outage
 _DEREGISTER_S: Final = 2.0  # timeout for deregistration; after that the TTL expires
-_REPLACEMENT_WAIT_S: Final = (
-    0.25  # for a pending registration, since requests queue while a worker is replaced
-)
+# A worker that is being replaced waits only this long for a pending registration, because requests queue meanwhile.
+_REPLACEMENT_WAIT_S: Final = 0.25
 _STARTUP_TTL_S: Final = 30.0  # TTL while a replacement worker loads; the server queues connections meanwhile
 _DEREGISTER_AFTER: Final = "1m"  # An instance without heartbeats is removed after this time.
 _RESTORE_CHECK_S: Final = 15.0  # the least time between two checks for a restore
@@ -259,20 +258,10 @@ class RegisteredProgram:
 
     async def _deregister(self, is_explicit: bool) -> bool:
         """Deregister unless other workers remain. Return whether the instance was registered."""
-        self._finished.set()
-        if self._server_watch is not None:
-            self._server_watch.cancel()
-        if self._heartbeat_task is not None:
-            # Let a pending registration finish, or it could arrive after the deregistration.
-            may_be_replaced = self._worker is not None and not is_explicit
-            await asyncio.wait(
-                {self._heartbeat_task}, timeout=_REPLACEMENT_WAIT_S if may_be_replaced else _DEREGISTER_S
-            )
-            self._heartbeat_task.cancel()
+        await self._stop_background_tasks(may_be_replaced=self._worker is not None and not is_explicit)
         has_confirmation = self.registered
-        was_registered = (
-            has_confirmation or self._is_replacement
-        )  # An earlier worker has registered the instance.
+        # For a replacement, an earlier worker has registered the instance.
+        was_registered = has_confirmation or self._is_replacement
         self.registered = False
         try:
             if self.id is None or not (self._maybe_registered or self._worker):
@@ -292,6 +281,16 @@ class RegisteredProgram:
             if self._worker is not None:
                 self._worker.close()
         return was_registered
+
+    async def _stop_background_tasks(self, *, may_be_replaced: bool) -> None:
+        self._finished.set()
+        if self._server_watch is not None:
+            self._server_watch.cancel()
+        if self._heartbeat_task is not None:
+            # Let a pending registration finish, or it could arrive after the deregistration.
+            timeout_s = _REPLACEMENT_WAIT_S if may_be_replaced else _DEREGISTER_S
+            await asyncio.wait({self._heartbeat_task}, timeout=timeout_s)
+            self._heartbeat_task.cancel()
 
     async def _extend_ttl(self) -> None:
         """Keep the instance passing while the server loads its next worker."""

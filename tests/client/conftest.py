@@ -7,6 +7,7 @@ from functools import partial
 
 import pytest
 
+from raftreg.client import Client
 from raftreg.testing import ThrowAwayCluster
 from tests.client.scripts import run_script
 from tests.dev_node import DevNode
@@ -71,6 +72,13 @@ def node() -> Iterator[Registrar]:
     """The node. Tests share it, so each uses names of its own."""
     with Registrar() as started:
         yield started
+
+
+@pytest.fixture
+def registry(node):
+    """A synchronous client of the shared node."""
+    with Client(node.address) as client:
+        yield client
 
 
 @pytest.fixture

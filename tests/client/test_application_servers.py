@@ -7,7 +7,6 @@ import time
 
 import pytest
 
-from raftreg.client import Client
 from tests.client.following import Consumer, eventually
 from tests.client.servers import (
     GUNICORN,
@@ -20,12 +19,6 @@ from tests.client.servers import (
     workers_that_see,
 )
 from tests.client.test_registration import free_port
-
-
-@pytest.fixture
-def registry(node):
-    with Client(node.address) as client:
-        yield client
 
 
 @pytest.mark.parametrize(

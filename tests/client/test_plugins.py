@@ -32,12 +32,6 @@ def _environment(node, monkeypatch, tmp_path):
 
 
 @pytest.fixture
-def registry(node):
-    with Client(node.address) as client:
-        yield client
-
-
-@pytest.fixture
 def port():
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))

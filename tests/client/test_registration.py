@@ -20,12 +20,6 @@ from tests.dev_node import DevNode
 from tests.e2e.cluster import wait_until
 
 
-@pytest.fixture
-def registry(node):
-    with Client(node.address) as client:
-        yield client
-
-
 def free_port():
     """A port on which nothing listens."""
     with socket.socket() as probe:

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from raftreg.client import AsyncClient, Client, ports, uwsgi_hooks
+from raftreg.client import AsyncClient, ports, uwsgi_hooks
 from raftreg.client.plugins.workers import Worker
 from raftreg.client.registration import AfterWorkerExit, InstanceSpec
 from raftreg.client.shutdown import stopping
@@ -29,13 +29,6 @@ from tests.client.servers import (
     workers_that_see,
 )
 from tests.client.test_registration import free_port
-
-
-@pytest.fixture
-def registry(node):
-    with Client(node.address) as client:
-        yield client
-
 
 READY_APPLICATION = """
 import json, os
