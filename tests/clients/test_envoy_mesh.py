@@ -284,6 +284,8 @@ def test_a_denied_service_cannot_call_under_the_name_of_its_sidecar(mesh, db):
 def test_audit_mode_allows_and_logs_what_would_be_denied(mesh, web, db):
     _, sidecar = db
     with _connect(sidecar, _context(mesh, "forgotten")) as connection:
+        # The sidecar may still have another test's intentions, under which a call succeeds without audit mode.
+        wait_until("the intentions", lambda: _call(connection)[0] == 403)
         mesh.put("/v1/raftreg/mesh/mode/db", {"Mode": "audit"})
         wait_until("audit mode", lambda: _call(connection)[0] == 200)
         assert 200 == web.get("db")[0]
