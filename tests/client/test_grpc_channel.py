@@ -258,3 +258,69 @@ async def test_a_channel_can_be_closed_twice_at_once(node):
         await channel.channel_ready()
         await asyncio.gather(channel.close(1), channel.close(1))
         assert grpc.ChannelConnectivity.SHUTDOWN is channel.get_state()
+
+
+@asynccontextmanager
+async def without_instance(node):
+    """Yield a channel to a service that has no instance."""
+    async with (
+        AsyncClient(node.address) as registry,
+        plugins.grpc.channel("no-greeter", registry=registry) as opened,
+    ):
+        yield opened
+
+
+async def test_a_stream_without_an_instance_fails_as_unavailable(node):
+    async with without_instance(node) as channel:
+        call = channel.stream_stream("/shop.Greeter/Echo")(timeout=60)
+        finished = []
+        call.add_done_callback(finished.append)
+        with pytest.raises(grpc.aio.AioRpcError, match="no-greeter"):
+            await call.write(b"first")
+        await call.done_writing()
+        assert grpc.StatusCode.UNAVAILABLE == await call.code()
+        assert [call] == finished
+        assert 0 < call.time_remaining() <= 60
+        assert not call.cancel()
+
+
+@pytest.mark.parametrize("end", ["cancel", "close"])
+async def test_a_call_that_waits_for_an_instance_can_be_cancelled(node, end):
+    async with without_instance(node) as channel:
+        call = channel.unary_unary("/shop.Greeter/Greet")(b"", wait_for_ready=True)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(call.code(), 0.2)
+        assert not call.done(), "giving up on the status leaves the call running"
+        if end == "cancel":
+            assert call.cancel()
+        else:
+            await channel.close(grace=0.05)
+        assert call.cancelled()
+        assert grpc.StatusCode.CANCELLED == await call.code()
+        with pytest.raises(asyncio.CancelledError):
+            await call
+
+
+async def test_a_call_keeps_the_metadata_that_it_was_given(node):
+    async with connected(node) as channel:
+        metadata = [("user", "first")]
+        call = channel.unary_unary("/shop.Greeter/Greet")(b"", metadata=metadata, timeout=20)
+        metadata[0] = ("user", "é")  # would make the call fail
+        assert b"a" == await call
+
+
+def test_a_channel_can_be_created_before_its_event_loop(node):
+    channel = plugins.grpc.channel("early-greeter", registry=(registry := AsyncClient(node.address)))
+    greet = channel.unary_unary("/shop.Greeter/Greet")
+
+    async def call():
+        async with greeter(b"a") as port, registry, channel:
+            node.register("early-greeter", port)
+            return await greet(b"", timeout=20)
+
+    assert b"a" == asyncio.run(call())
+
+
+def test_a_channel_rejects_the_synchronous_client(registry):
+    with pytest.raises(TypeError, match="AsyncClient"):
+        plugins.grpc.channel("greeter", registry=registry)

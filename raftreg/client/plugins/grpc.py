@@ -1,17 +1,17 @@
 """gRPC integration: `plugins.grpc.channel("greeter")` is a `grpc.aio.Channel` over the healthy instances.
 
-grpcio does not support custom resolvers, so interceptors pick an instance for each call and redirect the call to that
-instance's channel.
+grpcio does not support custom resolvers, so this channel has one of grpcio's for each instance, and picks one for each
+call.
 """
 
 import asyncio
-import copy
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
-from functools import cache
-from typing import Any, Final, Literal
+from functools import partial
+from typing import Any, Final
+from weakref import WeakSet
 
 import grpc.aio
 
@@ -19,12 +19,24 @@ from raftreg.client.calls import Balancer
 from raftreg.client.client import AsyncClient
 from raftreg.client.errors import NoInstance, Unavailable
 from raftreg.client.load_balancing import Calls, Picker, healthy_with_tag, round_robin
+from raftreg.client.plugins.grpc_calls import (
+    CallOptions,
+    CallType,
+    DeferredCall,
+    Method,
+    StartCall,
+    StreamStreamMethod,
+    StreamUnaryMethod,
+    UnaryStreamMethod,
+    UnaryUnaryMethod,
+    rpc_error,
+)
 from raftreg.client.records import Instances, ServiceInstance
+from raftreg.client.sync import Client
 from raftreg.errors import RaftregError
 
 __all__ = ["channel"]
 
-_PLACEHOLDER_TARGET: Final = "127.0.0.1:9"  # never dialled: the interceptors redirect every call
 _GRACE_S: Final = 3600.0  # for calls in progress on an instance that was removed
 _CONNECT_S: Final = 1.0  # then another instance is tried; grpcio itself gives up only after 20 s
 _POLL_S: Final = 0.05
@@ -44,16 +56,6 @@ _SERVER_ERRORS: Final = (
     grpc.StatusCode.DATA_LOSS,
 )
 
-# The name of a channel's method for one type of call.
-_CallType = Literal["unary_unary", "unary_stream", "stream_unary", "stream_stream"]
-
-
-class _MethodName(bytes):
-    """Carries a stub's codec along with the name, because grpcio passes only the name to interceptors."""
-
-    serializer: Any
-    deserializer: Any
-
 
 def channel(
     service: str,
@@ -68,6 +70,8 @@ def channel(
 
     `open_channel` connects to `host:port`, by default without TLS.
     """
+    if isinstance(registry, Client):
+        raise TypeError("`registry` must be an `AsyncClient`, because the channel is asynchronous")
     return FollowingChannel(service, {"tag": tag, "by": by, "prefer": prefer}, registry, open_channel)
 
 
@@ -96,23 +100,24 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         self._closing: set[asyncio.Task[None]] = set()
         self._recording: set[asyncio.Task[None]] = set()
         self._connecting: Future[None] | None = None
-        interceptors = [
-            interceptor(self._redirect)
-            for interceptor in (_UnaryUnary, _UnaryStream, _StreamUnary, _StreamStream)
-        ]
-        self._base = grpc.aio.insecure_channel(_PLACEHOLDER_TARGET, interceptors=interceptors)
+        self._accepts_calls = True
+        # Weak, because grpcio cancels a stream that its caller has dropped.
+        self._open_calls: WeakSet[DeferredCall] = WeakSet()
+        self._own_loop: asyncio.AbstractEventLoop | None = None
+        with suppress(RuntimeError):  # A channel may be created before its event loop.
+            self._own_loop = asyncio.get_running_loop()
 
     def unary_unary(self, method: str, *codec: Any, **named: Any) -> Any:
-        return self._stub_method(self._base.unary_unary, method, *codec, **named)
+        return UnaryUnaryMethod(self._starter("unary_unary", method, *codec, **named))
 
     def unary_stream(self, method: str, *codec: Any, **named: Any) -> Any:
-        return self._stub_method(self._base.unary_stream, method, *codec, **named)
+        return UnaryStreamMethod(self._starter("unary_stream", method, *codec, **named))
 
     def stream_unary(self, method: str, *codec: Any, **named: Any) -> Any:
-        return self._stub_method(self._base.stream_unary, method, *codec, **named)
+        return StreamUnaryMethod(self._starter("stream_unary", method, *codec, **named))
 
     def stream_stream(self, method: str, *codec: Any, **named: Any) -> Any:
-        return self._stub_method(self._base.stream_stream, method, *codec, **named)
+        return StreamStreamMethod(self._starter("stream_stream", method, *codec, **named))
 
     async def __aenter__(self) -> "FollowingChannel":
         return self
@@ -122,7 +127,13 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
 
     async def close(self, grace: float | None = None) -> None:
         """Close the channel, cancelling the calls that remain after `grace` seconds."""
-        await self._base.close(grace)
+        self._accepts_calls = False
+        calls = [call for call in self._open_calls if not call.done()]
+        if grace and calls:
+            outcomes = asyncio.gather(*(call.code() for call in calls), return_exceptions=True)
+            await asyncio.wait([outcomes], timeout=grace)
+        for call in calls:
+            call.cancel()
         self._is_closed = True  # Until now, calls that had just begun could still look for an instance.
         if self._connecting is not None:
             self._connecting.cancel()
@@ -139,9 +150,7 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         if self._is_closed:
             return _STATE.SHUTDOWN
         if try_to_connect and (self._connecting is None or self._connecting.done()):
-            self._connecting = asyncio.run_coroutine_threadsafe(
-                self._connect_in_background(), self._base._loop
-            )
+            self._connecting = asyncio.run_coroutine_threadsafe(self._connect_in_background(), self._loop)
         states = {one.get_state(try_to_connect) for one in self._channels.values()}
         return _STATE.READY if _STATE.READY in states else next(iter(states), _STATE.IDLE)
 
@@ -157,45 +166,59 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         with suppress(RaftregError):  # The lookup logs it, and the next call fails with it.
             await self.channel_ready()
 
-    def _stub_method(
+    @property
+    def _loop(self) -> asyncio.AbstractEventLoop:
+        return self._own_loop or asyncio.get_event_loop()
+
+    def _starter(
         self,
-        create: Callable[..., Any],
-        method: str | bytes,
+        call_type: CallType,
+        name: str | bytes,
         request_serializer: Any = None,
         response_deserializer: Any = None,
         _registered_method: bool = False,
-    ) -> Any:
-        """Return the callable for one method of a stub."""
-        name = _MethodName(method.encode() if isinstance(method, str) else method)
-        name.serializer = request_serializer
-        name.deserializer = response_deserializer
-        stub_method = create(name, request_serializer, response_deserializer)
-        stub_method.__class__ = _stub_method_class(stub_method.__class__)
-        return stub_method
+    ) -> StartCall:
+        """Return the function that begins the calls of one method of a stub."""
+        return partial(self._begin_call, Method(call_type, name, request_serializer, response_deserializer))
 
-    async def _redirect(self, call_type: _CallType, details: Any, request: Any) -> Any:
-        """Start an intercepted call on the channel of an instance. Finding one counts toward the call's timeout."""
-        method: _MethodName = details.method
-        loop = asyncio.get_running_loop()
-        deadline = None if details.timeout is None else loop.time() + details.timeout
+    def _begin_call(
+        self, method: Method, call_class: type[DeferredCall], request: Any, options: CallOptions
+    ) -> DeferredCall:
+        """Return a call at once, and start it at an instance in the background."""
+        if not self._accepts_calls:
+            raise grpc.aio.UsageError("Channel is closed.")
+        deadline = None if options.timeout is None else self._loop.time() + options.timeout
+        # The caller may change its metadata for the next call before this one has started.
+        options = replace(options, metadata=tuple(options.metadata or ()))
+        starting = self._loop.create_task(self._start_call(method, request, options, deadline))
+        call = call_class(starting, deadline)
+        self._open_calls.add(call)
+        return call
+
+    async def _start_call(
+        self, method: Method, request: Any, options: CallOptions, deadline: float | None
+    ) -> Any:
+        """Start grpcio's call on the channel of an instance. Finding one counts toward the call's timeout."""
         try:
             async with asyncio.timeout_at(deadline):
-                instance = await self._find(wait_for_ready=bool(details.wait_for_ready))
+                instance = await self._find(wait_for_ready=bool(options.wait_for_ready))
         except TimeoutError:
             text = f'Deadline Exceeded while waiting for an instance of "{self._service}"'
-            raise _rpc_error(grpc.StatusCode.DEADLINE_EXCEEDED, text) from None
+            raise rpc_error(grpc.StatusCode.DEADLINE_EXCEEDED, text) from None
         except RaftregError as error:
-            raise _rpc_error(grpc.StatusCode.UNAVAILABLE, str(error)) from error
-        create = getattr(self._channel(str(instance)), call_type)
-        start_call = create(method.decode(), method.serializer, method.deserializer)
-        call = start_call(
+            raise rpc_error(grpc.StatusCode.UNAVAILABLE, str(error)) from error
+        start = method.on(self._channel(str(instance)))
+        call = start(
             request,
-            timeout=None if deadline is None else max(0.0, deadline - loop.time()),
-            metadata=details.metadata,
-            credentials=details.credentials,
+            timeout=None if deadline is None else max(0.0, deadline - self._loop.time()),
+            metadata=options.metadata,
+            credentials=options.credentials,
             wait_for_ready=False,  # `_find` has waited. This channel would wait for its one address, even if dead.
+            compression=options.compression,
         )
-        if call_type == "unary_unary":  # A stream may last for hours, and end with a deadline as planned.
+        if (
+            method.call_type == "unary_unary"
+        ):  # A stream may last for hours, and end with a deadline as planned.
             self._record_outcome(call, instance)
         return call
 
@@ -244,7 +267,8 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
             if state is _STATE.READY:
                 return instance
             with suppress(TimeoutError):
-                await asyncio.wait_for(chosen.wait_for_state_change(state), _POLL_S)
+                async with asyncio.timeout(_POLL_S):
+                    await chosen.wait_for_state_change(state)
 
     async def _choose(self) -> ServiceInstance:
         """Return an instance, preferring one that is connected, and then one that still may."""
@@ -307,76 +331,5 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
             task.add_done_callback(self._closing.discard)
 
 
-class _Interceptor:
-    """Redirects calls instead of letting them proceed. grpcio allows only one type of call per interceptor class."""
-
-    def __init__(self, redirect: Callable[[_CallType, Any, Any], Awaitable[Any]]) -> None:
-        self._redirect = redirect
-
-
-class _UnaryUnary(_Interceptor, grpc.aio.UnaryUnaryClientInterceptor):  # type: ignore[misc]
-    async def intercept_unary_unary(self, proceed: Any, details: Any, request: Any) -> Any:
-        return await self._redirect("unary_unary", details, request)
-
-
-class _UnaryStream(_Interceptor, grpc.aio.UnaryStreamClientInterceptor):  # type: ignore[misc]
-    async def intercept_unary_stream(self, proceed: Any, details: Any, request: Any) -> Any:
-        return await self._redirect("unary_stream", details, request)
-
-
-class _StreamUnary(_Interceptor, grpc.aio.StreamUnaryClientInterceptor):  # type: ignore[misc]
-    async def intercept_stream_unary(self, proceed: Any, details: Any, requests: Any) -> Any:
-        return await self._redirect("stream_unary", details, requests)
-
-
-class _StreamStream(_Interceptor, grpc.aio.StreamStreamClientInterceptor):  # type: ignore[misc]
-    async def intercept_stream_stream(self, proceed: Any, details: Any, requests: Any) -> Any:
-        return await self._redirect("stream_stream", details, requests)
-
-
-@cache
-def _stub_method_class(original: type) -> type:
-    """Return a subclass of grpcio's callable, whose streams behave as on a channel without interceptors.
-
-    Objects are switched to these subclasses, because a wrapper would fail other libraries' `isinstance` checks.
-    """
-
-    class StubMethod(original):  # type: ignore[misc]
-        def __call__(self, *arguments: Any, **options: Any) -> Any:
-            call = super().__call__(*arguments, **options)
-            if hasattr(call, "write"):
-                call.__class__ = _copying_writer_class(call.__class__)
-            if hasattr(call, "read"):
-                call.__class__ = _direct_reader_class(call.__class__)
-            return call
-
-    return StubMethod
-
-
-@cache
-def _copying_writer_class(original: type) -> type:
-    class CopyingWriter(original):  # type: ignore[misc]
-        async def write(self, request: Any) -> None:
-            """The original serializes a message only after it has returned, when the caller may have reused it."""
-            await super().write(copy.deepcopy(request))
-
-    return CopyingWriter
-
-
-@cache
-def _direct_reader_class(original: type) -> type:
-    class DirectReader(original):  # type: ignore[misc]
-        async def read(self) -> Any:
-            """After a cancelled read, the original reports a normal end of the stream."""
-            call = await self._interceptors_task
-            return await call.read()
-
-    return DirectReader
-
-
 def _open_insecure_channel(place: str) -> Any:
     return grpc.aio.insecure_channel(place, options=_RECONNECT_OPTIONS)
-
-
-def _rpc_error(code: Any, details: str) -> Any:
-    return grpc.aio.AioRpcError(code, grpc.aio.Metadata(), grpc.aio.Metadata(), details)
