@@ -5,10 +5,15 @@ import inspect
 import logging
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
+from typing import Final
 
 from raftreg.client.threads import DaemonExecutor, application_threads
 
 log = logging.getLogger("raftreg.client")
+
+_PATIENCE_TIMEOUTS: Final = (
+    3  # A stuck call is first abandoned after this many timeouts, which make up one TTL.
+)
 
 ReadyFunction = Callable[[], bool | Awaitable[bool]]
 
@@ -28,7 +33,7 @@ def _call_in_thread(ready: ReadyFunction) -> bool | Awaitable[bool]:
 
 
 class Readiness:
-    """Calls `ready`, one call at a time. A synchronous function runs in a thread, so it may block."""
+    """Calls `ready`, one call at a time unless one is stuck. A synchronous function runs in a thread."""
 
     def __init__(self, service: str, ready: ReadyFunction | None, timeout_s: float) -> None:
         self.problem = ""  # why the instance is not ready
@@ -36,6 +41,10 @@ class Readiness:
         self._ready = ready
         self._timeout_s = timeout_s
         self._thread_call: Future[bool | Awaitable[bool]] | None = None
+        self._called_at = 0.0  # when that call began, in the event loop's time
+        self._patience_s = _PATIENCE_TIMEOUTS * timeout_s
+        self.is_first_call_running = False
+        self._has_result = False
 
     @property
     def status(self) -> str:
@@ -43,14 +52,14 @@ class Readiness:
 
     async def update(self) -> None:
         """Call the function. A false result, an exception or a timeout means not ready, and is logged once."""
-        if self._ready is None:
+        if self._ready is None or not self._may_call():
             return
-        if self._thread_call is not None and not self._thread_call.done():
-            return  # The last call has timed out. A thread cannot be cancelled, so do not add another.
+        self.is_first_call_running = not self._has_result
         deadline = asyncio.timeout(self._timeout_s)
         try:
             async with deadline:
-                is_ready = await self._call(self._ready)
+                # In a task of its own, because before Python 3.13 a TaskGroup that fails marks its task as cancelled.
+                is_ready = await asyncio.create_task(self._call(self._ready))
         except (Exception, asyncio.CancelledError) as error:
             task = asyncio.current_task()
             if isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling():
@@ -66,6 +75,20 @@ class Readiness:
             elif self.problem:
                 log.info("This instance of %s is ready.", self._service)
                 self.problem = ""
+        self._has_result = True
+        self.is_first_call_running = False
+
+    def _may_call(self) -> bool:
+        """Return whether the last call has ended, or has been stuck for so long that another is worth trying."""
+        now = asyncio.get_running_loop().time()
+        if self._thread_call is None or self._thread_call.done():
+            self._patience_s = _PATIENCE_TIMEOUTS * self._timeout_s
+        elif now - self._called_at < self._patience_s:
+            return False
+        else:
+            self._patience_s *= 2  # A thread cannot be cancelled, so stuck ones must add up only slowly.
+        self._called_at = now
+        return True
 
     async def _call(self, ready: ReadyFunction) -> bool:
         if inspect.iscoroutinefunction(ready):

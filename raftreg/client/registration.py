@@ -291,6 +291,12 @@ class RegisteredProgram:
             timeout_s = _REPLACEMENT_WAIT_S if may_be_replaced else _DEREGISTER_S
             await asyncio.wait({self._heartbeat_task}, timeout=timeout_s)
             self._heartbeat_task.cancel()
+        if may_be_replaced and self._readiness.is_first_call_running:
+            log.warning(
+                "This worker of %s ends before `ready` has returned, so it has sent no heartbeat. "
+                "If all workers do, the instance turns critical. Make `ready` faster, or let workers live longer.",
+                self._spec.service,
+            )
 
     async def _extend_ttl(self) -> None:
         """Keep the instance passing while the server loads its next worker."""

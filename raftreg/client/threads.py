@@ -158,8 +158,13 @@ class DaemonExecutor(ThreadPoolExecutor):
         def call() -> None:
             try:
                 future.set_result(function(*arguments, **named))
-            except BaseException as error:
+            except (Exception, KeyboardInterrupt, SystemExit) as error:
                 future.set_exception(error)
+            except BaseException as error:
+                # One such as `gevent.Timeout` would pass all handlers of the waiting task, and end it without a word.
+                ordinary = RuntimeError(f"The function raised {type(error).__name__}")
+                ordinary.__cause__ = error
+                future.set_exception(ordinary)
 
         try:
             self._group.start(call, "raftreg client call")

@@ -1,6 +1,7 @@
 """A program is registered from the time its port accepts connections until it exits."""
 
 import asyncio
+import math
 import signal
 import socket
 import subprocess
@@ -292,7 +293,11 @@ def test_ready_decides_the_status(registry, port, caplog):
     assert 1 == len(logged(caplog, "WARNING", "is not ready"))
 
 
-@pytest.mark.parametrize("error", [asyncio.CancelledError, StopIteration, SystemExit])
+class GreenletTimeout(BaseException):
+    """Like `gevent.Timeout`, this is not an `Exception`."""
+
+
+@pytest.mark.parametrize("error", [asyncio.CancelledError, StopIteration, SystemExit, GreenletTimeout])
 async def test_ready_recovers_from_an_exception_that_is_special_to_asyncio(error):
     def ready():
         if errors:
@@ -305,6 +310,56 @@ async def test_ready_recovers_from_an_exception_that_is_special_to_asyncio(error
     assert "raised" in readiness.problem
     await readiness.update()
     assert "passing" == readiness.status
+
+
+async def test_a_failed_task_group_in_ready_does_not_cancel_the_heartbeats():
+    async def ping():
+        raise ConnectionError
+
+    async def ready():
+        async with asyncio.TaskGroup() as group:
+            group.create_task(ping())
+
+    readiness = Readiness("web", ready, timeout_s=10)
+    await readiness.update()
+    assert "critical" == readiness.status
+    assert 0 == asyncio.current_task().cancelling()
+
+
+async def test_ready_is_called_again_if_one_call_never_returns():
+    def ready():
+        calls.append(True)
+        return len(calls) > 1 or released.wait()
+
+    calls = []
+    released = threading.Event()
+    readiness = Readiness("web", ready, timeout_s=0.1)
+    try:
+        await readiness.update()
+        assert "critical" == readiness.status
+        async with asyncio.timeout(20):
+            while readiness.problem:
+                await asyncio.sleep(0.05)
+                await readiness.update()
+    finally:
+        released.set()
+
+
+async def test_calls_of_ready_that_all_hang_become_rare():
+    def ready():
+        calls.append(True)
+        released.wait()
+
+    calls = []
+    released = threading.Event()
+    readiness = Readiness("web", ready, timeout_s=0.01)
+    began = time.monotonic()
+    for _ in range(60):
+        await readiness.update()
+        await asyncio.sleep(0.01)
+    released.set()
+    first_pause_s = 0.03
+    assert len(calls) <= 1 + math.log2(1 + (time.monotonic() - began) / first_pause_s)
 
 
 async def test_a_late_result_of_ready_does_not_count():

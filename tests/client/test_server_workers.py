@@ -326,7 +326,7 @@ class Replacement:
 
 
 @pytest.mark.parametrize("missed_signal", [False, True])
-async def test_a_replacement_does_not_wait_for_its_registration(node, monkeypatch, missed_signal):
+async def test_a_replacement_does_not_wait_for_its_registration(node, monkeypatch, caplog, missed_signal):
     """`ready` may need the loaded application, and a name lookup may hang."""
 
     async def ready():
@@ -339,6 +339,7 @@ async def test_a_replacement_does_not_wait_for_its_registration(node, monkeypatc
         async with registry._registered_program(spec, worker) as program:
             assert not program.registered
     assert worker.told is missed_signal, "a pending registration alone is no sign of a stop signal"
+    assert ("ends before `ready` has returned" in caplog.text) is not missed_signal
 
 
 def test_gunicorn_recognizes_a_worker_whose_loop_handles_its_signals(node, registry, tmp_path):

@@ -51,9 +51,8 @@ def _master_pid() -> int | None:
     """Return the process that replaces this one's workers, or None if this process belongs to no such server."""
     if uwsgi_hooks.is_active():
         return uwsgi_hooks.master_pid()
-    if (
-        gunicorn_hooks.current_worker() is not None or multiprocessing.parent_process() is not None
-    ):  # The latter is uvicorn's.
+    is_uvicorn_worker = multiprocessing.parent_process() is not None
+    if is_uvicorn_worker or gunicorn_hooks.current_worker() is not None:
         return os.getppid()
     return None
 
