@@ -4,12 +4,12 @@ import asyncio
 import logging
 import os
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from typing import Any, Final, TypeVar
 
 from raftreg.client.loop_thread import is_on_shared_loop
 from raftreg.client.supervision import STALE_S, Health, WatchState
+from raftreg.client.threads import DaemonExecutor, ThreadGroup
 from raftreg.clock import Clock
 from raftreg.errors import RaftregError
 
@@ -228,11 +228,6 @@ class Wakeup:
 async def run_blocking(function: Callable[..., T], *arguments: object) -> T:
     """Call a function in a new thread. The application's own jobs may occupy all threads of its default executor."""
     # The shared loop's executor starts a thread for each call too, and a fork waits for those.
-    executor = None if is_on_shared_loop() else ThreadPoolExecutor(1, "raftreg client call")
-    try:
-        result = asyncio.get_running_loop().run_in_executor(executor, function, *arguments)
-    except RuntimeError:  # After the main thread has ended, executors reject all work.
-        return function(*arguments)
-    if executor is not None:
-        executor.shutdown(wait=False)
-    return await result
+    # On any loop, it is a daemon thread, because a name lookup that hangs must not delay the program's exit.
+    executor = None if is_on_shared_loop() else DaemonExecutor(ThreadGroup())
+    return await asyncio.get_running_loop().run_in_executor(executor, function, *arguments)

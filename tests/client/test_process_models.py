@@ -724,3 +724,21 @@ def test_the_client_survives_if_a_closed_standard_input_is_replaced(run):
         print(registry.kv.get(KEY).text)
     """
     assert "1" == run(program)
+
+
+def test_a_name_lookup_that_hangs_does_not_delay_the_exit(run):
+    program = """
+        from raftreg.client import Unavailable
+        socket.getaddrinfo = lambda *arguments, **options: threading.Event().wait()
+
+        async def main():
+            async with AsyncClient("registry.test:8500", timeout=0.2) as registry:
+                try:
+                    await registry.kv.get("a")
+                except Unavailable:
+                    print("unavailable")
+
+        signal.alarm(20)
+        asyncio.run(main())
+    """
+    assert "unavailable" == run(program)
