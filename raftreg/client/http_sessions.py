@@ -190,8 +190,13 @@ async def _read_ahead(response: ClientResponse) -> None:
     if mode == "all":
         await response.read()
     elif mode == "small" and is_small and not response.content.is_eof():
-        body = await response.read()
-        # Put the body back for a caller that streams it. The limit is so high that the reader never pauses.
+        try:
+            # `response.read` would keep a copy, and return bytes again that the caller has streamed.
+            body = await response.content.read()
+        except BaseException:
+            response.close()
+            raise
+        # Put the body back for the caller. The limit is so high that the reader never pauses.
         response.content = aiohttp.StreamReader(BaseProtocol(asyncio.get_running_loop()), limit=len(body) + 1)
         response.content.feed_data(body)
         response.content.feed_eof()

@@ -472,7 +472,8 @@ async def test_aiohttp_streams_a_body_that_was_read_ahead_for_a_retry(service, n
         AsyncClient(node.address) as registry,
         registry.http(service.name, by=first).get("/") as response,
     ):
-        assert b"halfrest" == await response.content.read()
+        assert b"half" == await response.content.readexactly(4)
+        assert b"rest" == await response.read(), "bytes that were streamed do not come again"
 
 
 async def test_a_picker_for_each_call_leaks_neither_sessions_nor_connections(service, node):
@@ -594,6 +595,33 @@ async def test_a_hanging_instance_cannot_take_all_connections(service, node):
             assert 200 == response.status
         for response in stuck:
             response.close()
+
+
+async def test_a_hanging_instance_cannot_take_all_connections_of_httpx(service, node):
+    service.add(hangs_in_the_body, echoes)
+    positions = [-1] + [0] * 100  # httpx's default limit for a whole pool is 100.
+    async with AsyncClient(node.address) as registry:
+        transport = plugins.httpx.AsyncServiceTransport(
+            registry, service.name, by=lambda instances, calls: instances[positions.pop()]
+        )
+        async with httpx.AsyncClient(
+            transport=transport, base_url=f"http://{service.name}", timeout=10
+        ) as http:
+            stuck = [await http.send(http.build_request("POST", "/"), stream=True) for _ in range(100)]
+            assert 200 == (await http.get("/")).status_code
+            for response in stuck:
+                await response.aclose()
+
+
+def test_requests_drops_its_connections_to_instances_that_have_left(service, node, registry):
+    adapter = plugins.requests.ServiceAdapter(registry, service.name)
+    with requests.Session() as http:
+        http.mount("http://", adapter)
+        for _deployment in range(5):
+            node.register(service.name, service.serve(echoes), ID=service.name)
+            registry.lookup(service.name, max_age=0)
+            assert 200 == http.get(f"http://{service.name}/", timeout=10).status_code
+        assert len(adapter._services[service.name].poolmanager.pools) <= 2
 
 
 def test_a_redirect_to_the_callers_host_header_stays_in_the_service(service, node):

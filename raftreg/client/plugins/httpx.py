@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import aclosing, closing
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 from urllib.request import getproxies, proxy_bypass
 
 import httpx
@@ -25,6 +25,10 @@ from raftreg.errors import RaftregError
 __all__ = ["AsyncServiceTransport", "ServiceTransport"]
 
 _Pool = TypeVar("_Pool")
+
+# httpx's defaults, but without its limit of 100 connections. A hanging instance would occupy them all, and the
+# asynchronous pool loses connections for good when requests time out in its queue.
+_SERVICE_LIMITS: Final = httpx.Limits(max_connections=None, max_keepalive_connections=20)
 
 
 class ServiceTransport(httpx.BaseTransport):
@@ -155,7 +159,7 @@ class _Pools(Generic[_Pool]):
         self._services: dict[str, tuple[_Pool, Balancer]] = {}
         for host, balancer in balancers.items():
             verify = tls if identity is None else mutual_tls_context(identity, balancer.service)
-            self._services[host] = create(verify=verify, **options), balancer
+            self._services[host] = create(verify=verify, **{"limits": _SERVICE_LIMITS, **options}), balancer
         self._default = create(verify=tls, proxy=proxy, **options)
         # httpx ignores HTTPS_PROXY and its relatives once it is given a transport.
         proxy_urls = getproxies() if trust_env and proxy is None else {}

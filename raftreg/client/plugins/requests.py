@@ -4,7 +4,8 @@ requests sees only the URL with the service's name, so redirects, cookies and au
 """
 
 import ssl
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -79,7 +80,9 @@ class ServiceAdapter(HTTPAdapter):
         attempts = HttpAttempts(_classify, is_repeatable=is_repeatable)
         while True:
             try:
-                instance = attempts.begin(self._registry._choose(pool.balancer, attempts.tried))
+                chosen = self._registry._choose(pool.balancer, attempts.tried)
+                pool.keep_only(chosen.eligible)
+                instance = attempts.begin(chosen)
             except RaftregError as error:
                 raise requests.ConnectionError(str(error), request=request) from error
             try:
@@ -150,6 +153,17 @@ class _ServicePool(HTTPAdapter):
         }
         self.balancer = balancer
         self._tls = None if identity is None else mutual_tls_context(identity, balancer.service)
+
+    def keep_only(self, instances: Sequence[ServiceInstance]) -> None:
+        """Drop the connections to other instances. urllib3 would keep their sockets open after each deployment."""
+        pools = self.poolmanager.pools
+        if len(pools) <= len(instances):
+            return  # This bounds the sockets, and spares most requests the comparison.
+        places = {(instance.address.lower(), instance.port) for instance in instances}
+        for key in pools.keys():  # noqa: SIM118  # The container has no thread-safe iteration, only this copy.
+            if (key.key_host, key.key_port) not in places:
+                with suppress(KeyError):  # Another thread was faster.
+                    del pools[key]
 
     def build_connection_pool_key_attributes(self, request: Any, verify: Any, cert: Any = None) -> Any:
         origin, tls_options = super().build_connection_pool_key_attributes(request, verify, cert)
