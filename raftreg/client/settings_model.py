@@ -22,6 +22,7 @@ from raftreg.client.settings_values import (
 )
 
 T = TypeVar("T")
+_TypeArguments = Mapping[object, object]  # what each type variable stands for
 
 FieldPath = tuple[str, ...]  # constructor arguments, from the outermost model inwards: ("db", "host")
 
@@ -57,11 +58,12 @@ class SettingsModel(Generic[T]):
 
     def __init__(self, model: Callable[..., T], outer: tuple[object, ...] = ()) -> None:
         """Raises TypeError if `model` is not supported. `outer` lists the models that contain this one."""
-        self._type_arguments = _type_arguments(model)
+        self._type_arguments = _type_arguments(model, {})
         generic: Any = get_origin(model)
         if _is_record(generic):  # as in `Flag[int]`
             model = generic
-        if self._type_arguments and hasattr(model, "__pydantic_fields__") and dataclasses.is_dataclass(model):
+        self._is_generic = any(self._type_arguments.values())
+        if self._is_generic and hasattr(model, "__pydantic_fields__") and dataclasses.is_dataclass(model):
             raise _unsupported(
                 "pydantic ignores the type arguments of a dataclass. Use a `BaseModel` instead"
             )
@@ -271,13 +273,20 @@ class SettingsModel(Generic[T]):
                 aliases=aliases,
             )
 
+    def _with_type_arguments(self, name: str, hint: Any) -> Any:
+        """Return the hint of a field, with the type arguments of the class that declares it."""
+        for base in self._model.__mro__ if self._is_generic else ():
+            if base in self._type_arguments and name in inspect.get_annotations(base):
+                return _substituted(hint, self._type_arguments[base])
+        return hint
+
     def _read_signature(self) -> Iterator[SettingsField]:
         """Yield a field for each of the constructor's keyword arguments, and set `_accepts_any_name`."""
         try:
             parameters = inspect.signature(self._model).parameters
         except ValueError:
             raise _unsupported(f"{self.name} has no named arguments") from None
-        hints = {name: _substituted(hint, self._type_arguments) for name, hint in _hints(self._model).items()}
+        hints = {name: self._with_type_arguments(name, hint) for name, hint in _hints(self._model).items()}
         for name, parameter in parameters.items():
             if parameter.kind is parameter.VAR_KEYWORD and dataclasses.is_dataclass(self._model):
                 for field in dataclasses.fields(self._model):
@@ -377,19 +386,20 @@ def _hints(model: Any) -> dict[str, Any]:
         ) from None
 
 
-def _type_arguments(model: object) -> dict[object, object]:
-    """Return what the type variables of a generic model and of its base classes stand for."""
+def _type_arguments(model: object, of_subclass: _TypeArguments) -> dict[type, _TypeArguments]:
+    """Return what the type variables stand for in a model and in each base class. Two classes may share a variable."""
     generic: Any = get_origin(model) or model
     if not _is_record(generic):
         return {}
-    arguments = dict(zip(getattr(generic, "__parameters__", ()), get_args(model), strict=False))
+    arguments = [_substituted(argument, of_subclass) for argument in get_args(model)]
+    own: _TypeArguments = dict(zip(getattr(generic, "__parameters__", ()), arguments, strict=False))
+    by_class = {generic: own}
     for base in vars(generic).get("__orig_bases__", generic.__bases__):
-        for variable, argument in _type_arguments(base).items():
-            arguments.setdefault(variable, _substituted(argument, arguments))
-    return arguments
+        by_class = _type_arguments(base, own) | by_class
+    return by_class
 
 
-def _substituted(hint: Any, type_arguments: Mapping[object, object]) -> Any:
+def _substituted(hint: Any, type_arguments: _TypeArguments) -> Any:
     """Replace the type variables in a hint such as `T` or `list[T]`."""
     if isinstance(hint, TypeVar):
         return type_arguments.get(hint, hint)

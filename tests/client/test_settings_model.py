@@ -584,6 +584,17 @@ def test_a_model_gets_the_type_arguments_of_its_base_class():
     assert settings.value.current is False
 
 
+def test_a_model_and_its_base_class_may_share_a_type_variable():
+    @dataclass(kw_only=True)
+    class Labelled(Choice[bool], Generic[Item]):
+        label: Item
+
+    settings = ValidSettings("", Labelled[str])
+    settings.update([Entry("current", b"false", 1), Entry("others", b"[]", 1), Entry("label", b"5", 1)])
+    assert settings.value.current is False
+    assert "5" == settings.value.label
+
+
 def test_a_generic_pydantic_dataclass_is_rejected():
     @pydantic.dataclasses.dataclass
     class Flag(Generic[Item]):
