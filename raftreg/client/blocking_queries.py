@@ -213,7 +213,7 @@ class FollowedRows:
             # Even another cluster has lost nothing, so just record its ID and index.
             self._cluster.is_replaced(reply)
             return reply
-        previous = {self._kind.identify(row): row for row in self.rows}
+        previous = {self._kind.identify(row): row for row in self.rows if self._is_needed(row)}
         reply, current, hidden = await self._find_hidden(reply, previous)
         if current:
             self._last_visible = current[0]
@@ -345,6 +345,10 @@ class FollowedRows:
             for key, datacenter in self._lost.items()
             if key not in present and datacenter not in refilled
         }
+
+    def _is_needed(self, row: Row) -> bool:
+        """Return whether the row is worth retaining if it gets hidden or lost."""
+        return True
 
     def _shows_refill(self, row: Row) -> bool:
         """Return whether the row shows that a new cluster is getting data."""

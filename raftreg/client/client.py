@@ -24,7 +24,7 @@ from typing import Any, ParamSpec, Self, TypeVar
 import aiohttp
 
 from raftreg.client.calls import Balancer, ChosenInstance, Use
-from raftreg.client.config import FollowedSettings
+from raftreg.client.config import FollowedSettings, OpenSettings
 from raftreg.client.discovery import Lookups
 from raftreg.client.disk_cache import DiskCache
 from raftreg.client.environment import node_urls, tls_source, token_source
@@ -82,7 +82,7 @@ class AsyncClient:
         self._requests = Requests(urls, clock, token_source(token), tls)
         self._disk_cache = DiskCache(cache_dir, clock)
         self._lookups = Lookups(self._requests, self._disk_cache, timeout)
-        self._config_watches: list[FollowedSettings[Any]] = []
+        self._open_settings = OpenSettings()
         self._identities: dict[str, MeshIdentity] = {}
         self.kv = AsyncKeyValues(self._requests, timeout)
 
@@ -105,8 +105,7 @@ class AsyncClient:
     async def _disconnect(self) -> None:
         self._requests.follow_loop()
         await asyncio.sleep(0)  # lets the connections of a previous event loop close
-        for settings in self._config_watches:
-            await settings.close()
+        await self._open_settings.close()
         while self._identities:
             _, identity = self._identities.popitem()
             await identity._stop()
@@ -280,8 +279,7 @@ class AsyncClient:
 
     async def _follow(self, settings: FollowedSettings[T]) -> FollowedSettings[T]:
         self._requests.require_loop()
-        still_open = [other for other in self._config_watches if not other._is_closed]
-        self._config_watches = [*still_open, settings]
+        await self._open_settings.add(settings)
         await settings.begin(self._timeout_s)
         return settings
 

@@ -3,6 +3,7 @@
 import logging
 import math
 import operator
+import weakref
 from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 from typing import Any, Final, Generic, TypeVar
@@ -44,6 +45,10 @@ class _SettingsRows(FollowedRows):
         self._prefix = prefix
         self._model = model
 
+    def _is_needed(self, row: Row) -> bool:
+        """Locks and folders are not. Keys without a field are, because other models share the disk cache's entry."""
+        return bool(relative_key(entry_of(row), self._prefix))
+
     async def _why_incomplete(self, reply: Reply, current: list[Row]) -> Denied | None:
         """Return an error if ACLs may hide the key of a field that has no value in the response."""
         model = self._model
@@ -58,6 +63,85 @@ class _SettingsRows(FollowedRows):
         if missing:
             return hidden_error(missing)
         return None if model.has_fixed_keys else await super()._why_incomplete(reply, current)
+
+
+class _SettingsUpdater(Generic[T]):
+    """Passes the rows of a watch to the settings. It must not refer to `FollowedSettings`; see `OpenSettings`."""
+
+    def __init__(
+        self,
+        requests: Requests,
+        disk_cache: DiskCache,
+        prefix: str,
+        model: type[T],
+        instance: str | None,
+        settings: ValidSettings[T],
+    ) -> None:
+        self._settings = settings
+        self._instance = instance
+        self.is_stopped = False
+        self._parameters: dict[str, object] = {"recurse": True, "instance": instance} | self._confirmation()
+        path = "/v1/kv/" if instance is None else "/v1/raftreg/kv/value/"
+        request = RegistryRequest("GET", path + prefix, self._parameters, accept=(200, 404))
+        # Instances that share a cache must not load each other's staged values.
+        cache_key = f"config {prefix}" if instance is None else f"staged {instance} {prefix}"
+        self._disk_cache = disk_cache
+        model_name = f"{getattr(model, '__module__', '')}.{getattr(model, '__qualname__', '')}"
+        self.name = f"{model_name} {cache_key}"  # the same for calls of `config` with the same arguments
+        self._valid_values_key = f"valid {self.name}"
+        self.watch = CachedWatch(
+            requests,
+            subject=f'configuration under "{prefix}"',
+            rows=_SettingsRows(requests, request, prefix, SettingsModel(model)),
+            apply=self._apply,
+            disk_cache=disk_cache,
+            cache_key=cache_key,
+            convert=lambda rows: [relative_key(entry_of(row), prefix) for row in rows],
+            store_derived=self._store_valid_values,
+        )
+
+    async def stop(self) -> None:
+        self.is_stopped = True
+        await self.watch.stop()
+
+    async def _apply(self, rows: list[Row]) -> None:
+        entries = [entry_of(row) for row in rows]
+        if not self.watch.has_data or not self._settings.has_value:
+            await self._load_valid_values(entries)
+        # The application's validators may be slow, and must not delay heartbeats.
+        await run_blocking(self._settings.update, entries)
+        # The watch's request shares this dictionary, so its next query reports the outcome.
+        self._parameters |= self._confirmation()
+        rejected = [f"{key} is not in use: {reason}" for key, reason in self._settings.rejected.items()]
+        self.watch.state.invalid_data = "; ".join(rejected) or None
+        self.watch.state.consequence = ""
+
+    async def _store_valid_values(self) -> None:
+        """Let a replaced worker survive a bad value as this one does. If it raised, its whole server would stop."""
+        if self._disk_cache.is_used and self._settings.has_value:
+            await self._disk_cache.store(self._valid_values_key, msgspec.json.encode(self._settings.in_use))
+
+    async def _load_valid_values(self, current: list[Entry]) -> None:
+        stored = await self._disk_cache.load(self._valid_values_key)
+        if stored is None:
+            return
+        body, _age_s = stored
+        try:
+            values = msgspec.json.decode(body, type=dict[str, bytes])
+        except msgspec.DecodeError:
+            self._disk_cache.report_damage(self._valid_values_key)
+        else:
+            await run_blocking(self._settings.assume, values, current)
+
+    def _confirmation(self) -> dict[str, object]:
+        """Return the parameters that report which values are in use. A rejected value is no evidence for a rollout."""
+        if self._instance is None:
+            return {}
+        rejected = list(self._settings.rejected)
+        if sum(len(key) + 1 for key in rejected) > _REJECTED_MAX:
+            # The list does not fit into the URL. With `peek`, the node takes this read as evidence for no key at all.
+            return {"confirm": True, "peek": True, "rejected": None}
+        return {"confirm": True, "peek": False, "rejected": rejected or None}
 
 
 class FollowedSettings(Generic[T]):
@@ -76,27 +160,9 @@ class FollowedSettings(Generic[T]):
         self._watches = requests.watches
         self._clock = requests.clock
         self._created_at = requests.clock.now()
-        self._instance = instance
-        self._is_closed = False
         self._has_tried_defaults = False
-        self._parameters: dict[str, object] = {"recurse": True, "instance": instance} | self._confirmation()
-        path = "/v1/kv/" if instance is None else "/v1/raftreg/kv/value/"
-        request = RegistryRequest("GET", path + prefix, self._parameters, accept=(200, 404))
-        # Instances that share a cache must not load each other's staged values.
-        cache_key = f"config {prefix}" if instance is None else f"staged {instance} {prefix}"
-        self._disk_cache = kept
-        model_name = f"{getattr(model, '__module__', '')}.{getattr(model, '__qualname__', '')}"
-        self._valid_values_key = f"valid {model_name} {cache_key}"
-        self._watch = CachedWatch(
-            requests,
-            subject=f'configuration under "{prefix}"',
-            rows=_SettingsRows(requests, request, prefix, SettingsModel(model)),
-            apply=self._apply,
-            disk_cache=kept,
-            cache_key=cache_key,
-            convert=lambda rows: [relative_key(entry_of(row), prefix) for row in rows],
-            store_derived=self._store_valid_values,
-        )
+        self._updater = _SettingsUpdater(requests, kept, prefix, model, instance, self._settings)
+        self._watch = self._updater.watch
 
     @property
     def value(self) -> T:
@@ -104,7 +170,7 @@ class FollowedSettings(Generic[T]):
         self._watches.before_use()
         state = self._watch.state
         # A watch that does not run cannot report that itself.
-        if state.age > STALE_S and state.failure is None and not self._is_closed:
+        if state.age > STALE_S and state.failure is None and not self._updater.is_stopped:
             is_new = self._clock.now() - self._created_at < STALE_S  # Its age is that of the disk cache.
             if not is_new:
                 state.fail(_LOOP_STOPPED)
@@ -163,44 +229,31 @@ class FollowedSettings(Generic[T]):
 
     async def close(self) -> None:
         """Stop watching. `value` remains readable."""
-        self._is_closed = True
-        await self._watch.stop()
+        await self._updater.stop()
 
-    async def _apply(self, rows: list[Row]) -> None:
-        entries = [entry_of(row) for row in rows]
-        if not self._watch.has_data or not self._settings.has_value:
-            await self._load_valid_values(entries)
-        # The application's validators may be slow, and must not delay heartbeats.
-        await run_blocking(self._settings.update, entries)
-        # The watch's request shares this dictionary, so its next query reports the outcome.
-        self._parameters |= self._confirmation()
-        rejected = [f"{key} is not in use: {reason}" for key, reason in self._settings.rejected.items()]
-        self._watch.state.invalid_data = "; ".join(rejected) or None
-        self._watch.state.consequence = ""
 
-    async def _store_valid_values(self) -> None:
-        """Let a replaced worker survive a bad value as this one does. If it raised, its whole server would stop."""
-        if self._disk_cache.is_used and self._settings.has_value:
-            await self._disk_cache.store(self._valid_values_key, msgspec.json.encode(self._settings.in_use))
+class OpenSettings:
+    """The settings of one client. Each has a connection, so those of repeated `config` calls must not add up."""
 
-    async def _load_valid_values(self, current: list[Entry]) -> None:
-        stored = await self._disk_cache.load(self._valid_values_key)
-        if stored is None:
-            return
-        body, _age_s = stored
-        try:
-            values = msgspec.json.decode(body, type=dict[str, bytes])
-        except msgspec.DecodeError:
-            self._disk_cache.report_damage(self._valid_values_key)
-        else:
-            await run_blocking(self._settings.assume, values, current)
+    def __init__(self) -> None:
+        self._settings: dict[_SettingsUpdater[Any], weakref.ref[FollowedSettings[Any]]] = {}
 
-    def _confirmation(self) -> dict[str, object]:
-        """Return the parameters that report which values are in use. A rejected value is no evidence for a rollout."""
-        if self._instance is None:
-            return {}
-        rejected = list(self._settings.rejected)
-        if sum(len(key) + 1 for key in rejected) > _REJECTED_MAX:
-            # The list does not fit into the URL. With `peek`, the node takes this read as evidence for no key at all.
-            return {"confirm": True, "peek": True, "rejected": None}
-        return {"confirm": True, "peek": False, "rejected": rejected or None}
+    async def add(self, new: FollowedSettings[Any]) -> None:
+        """Add settings, and stop earlier ones with the same arguments that the program has dropped.
+
+        Other dropped settings stay open, since they keep the disk cache current, and their validators may have effects.
+        An iterator or a subscription refers to its settings, so those are not dropped.
+        """
+        for updater, reference in list(self._settings.items()):
+            if updater.is_stopped:
+                self._settings.pop(updater, None)
+            elif reference() is None and updater.name == new._updater.name:
+                self._settings.pop(updater, None)
+                await updater.stop()
+        self._settings[new._updater] = weakref.ref(new)
+
+    async def close(self) -> None:
+        """Close all settings."""
+        while self._settings:
+            updater, _reference = self._settings.popitem()
+            await updater.stop()

@@ -154,3 +154,20 @@ def test_a_rejected_value_is_no_evidence_for_a_rollout(node, change, tmp_path):
         wait_until("the valid value", lambda: call("GET", good)["Targets"][0]["Version"], 5)
         assert Timeouts(20, 60, 3) == settings.value
         assert "has rejected" in call("GET", bad)["Waiting"]
+
+
+def test_repeated_calls_leave_open_only_the_settings_that_are_in_use(registry):
+    kept = registry.config("repeated/", Limits)
+    called_back = []
+    registry.config("repeated/", Limits).on_change(called_back.append)
+    iterator = registry.config("repeated/", Limits).watch()
+    registry.config("repeated-once/", Limits)
+    for _ in range(20):
+        assert 10 == registry.config("repeated/", Limits).value.requests
+    subjects = [watch.subject for watch in registry.health().watches]
+    assert 1 == subjects.count('configuration under "repeated-once/"')
+    assert 4 == subjects.count('configuration under "repeated/"'), "three in use, and the latest"
+
+    registry.kv.put("repeated/requests", "11")
+    wait_until("the change", lambda: kept.value.requests == 11 and called_back[-1].requests == 11)
+    assert any(limits.requests == 11 for limits in iterator)

@@ -48,6 +48,17 @@ def test_lost_data_stays_until_the_new_cluster_has_its_own(monkeypatch, sends_id
         eventually(lambda: program.settings.value == Pool())
 
 
+def test_settings_do_not_miss_a_lock_that_was_lost_with_its_cluster(tmp_path):
+    with DevNode() as old, Client(old.address, cache_dir=tmp_path) as registry:
+        registry.kv.put("pool/size", "5")
+        with registry.lock("pool/job"):
+            registry.config("pool/", Pool).close()
+    with DevNode(http=old.address), Client(old.address, cache_dir=tmp_path) as registry:
+        registry.kv.put("pool/size", "6")
+        assert 6 == registry.config("pool/", Pool).value.size
+        assert registry.health().ok
+
+
 def test_events_notice_a_new_cluster_with_higher_indexes():
     with DevNode() as old:
         registry = Client(old.address)
