@@ -9,6 +9,7 @@ import grpc
 import pytest
 
 from raftreg.client import AsyncClient, plugins
+from tests.asynchronous import until
 
 
 @asynccontextmanager
@@ -324,3 +325,52 @@ def test_a_channel_can_be_created_before_its_event_loop(node):
 def test_a_channel_rejects_the_synchronous_client(registry):
     with pytest.raises(TypeError, match="AsyncClient"):
         plugins.grpc.channel("greeter", registry=registry)
+
+
+async def test_a_stream_outlasts_the_removal_of_its_instance(node, monkeypatch):
+    async with (
+        greeter(b"a") as port,
+        AsyncClient(node.address) as registry,
+        plugins.grpc.channel("removed-greeter", registry=registry) as channel,
+    ):
+        node.register("removed-greeter", port)
+        call = channel.stream_stream("/shop.Greeter/Echo")()
+        await call.write(b"first")
+        assert b"first" == await call.read()
+        node.put(f"/v1/agent/service/deregister/removed-greeter-{port}")
+        await registry.lookup("removed-greeter", max_age=0)
+        with pytest.raises(grpc.aio.AioRpcError):
+            await channel.unary_unary("/shop.Greeter/Greet")(b"")
+        await asyncio.sleep(0.05)
+
+        loop = asyncio.get_running_loop()
+        real_time = loop.time
+        with monkeypatch.context() as patch:
+            patch.setattr(loop, "time", lambda: real_time() + 7 * 24 * 3600)
+            await asyncio.sleep(0.05)
+        await call.write(b"a week later")
+        assert b"a week later" == await call.read()
+
+
+async def test_only_one_of_the_waiting_calls_polls_for_an_instance(node, monkeypatch):
+    async with without_instance(node) as channel:
+
+        async def counted_choose():
+            choosing_tasks.append(asyncio.current_task())
+            return await choose()
+
+        choosing_tasks = []
+        choose = channel._choose
+        monkeypatch.setattr(channel, "_choose", counted_choose)
+        greet = channel.unary_unary("/shop.Greeter/Greet")
+        calls = [greet(b"", wait_for_ready=True) for _ in range(20)]
+        await until(lambda: len(choosing_tasks) > 2 * len(calls))
+        assert 1 == len(set(choosing_tasks[len(calls) :]))
+
+
+async def test_a_write_to_a_cancelled_call_does_not_cancel_the_writing_task(node):
+    async with without_instance(node) as channel:
+        call = channel.stream_stream("/shop.Greeter/Echo")(wait_for_ready=True)
+        call.cancel()
+        with pytest.raises(asyncio.InvalidStateError):
+            await call.write(b"first")

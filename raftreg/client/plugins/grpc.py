@@ -5,6 +5,7 @@ call.
 """
 
 import asyncio
+import math
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
@@ -37,7 +38,6 @@ from raftreg.errors import RaftregError
 
 __all__ = ["channel"]
 
-_GRACE_S: Final = 3600.0  # for calls in progress on an instance that was removed
 _CONNECT_S: Final = 1.0  # then another instance is tried; grpcio itself gives up only after 20 s
 _POLL_S: Final = 0.05
 # By default, grpcio waits up to two minutes to reconnect to an address, even in a new channel. Calls to an instance
@@ -101,6 +101,7 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         self._recording: set[asyncio.Task[None]] = set()
         self._connecting: Future[None] | None = None
         self._accepts_calls = True
+        self._polling = asyncio.Lock()
         # Weak, because grpcio cancels a stream that its caller has dropped.
         self._open_calls: WeakSet[DeferredCall] = WeakSet()
         self._own_loop: asyncio.AbstractEventLoop | None = None
@@ -256,6 +257,15 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         """
         if not wait_for_ready:
             return await self._choose()
+        with suppress(NoInstance, Unavailable):
+            instance = await self._choose()
+            if self._channel(str(instance)).get_state() is _STATE.READY:
+                return instance
+        # Only one call polls. A thousand would occupy the event loop for as long as the service is down.
+        async with self._polling:
+            return await self._poll_until_connected()
+
+    async def _poll_until_connected(self) -> ServiceInstance:
         while True:
             try:
                 instance = await self._choose()
@@ -326,7 +336,8 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         """Close the channels to other instances, once their calls have ended."""
         for place in self._channels.keys() - places:
             self._connect_deadlines.pop(place, None)
-            task = asyncio.create_task(self._channels.pop(place).close(_GRACE_S))
+            # Any limit would cancel a long stream, even if its instance was unhealthy only for a moment.
+            task = asyncio.create_task(self._channels.pop(place).close(math.inf))
             self._closing.add(task)
             task.add_done_callback(self._closing.discard)
 

@@ -49,6 +49,9 @@ def rpc_error(code: Any, details: str) -> Any:
 class DeferredCall(grpc.aio.Call):  # type: ignore[misc]  # grpcio has no types
     """Passes everything on to grpcio's call, once that exists."""
 
+    # Before grpcio 1.83, closing any channel raises if a task runs a method of a call that lacks this attribute.
+    _channel = None
+
     def __init__(self, starting: asyncio.Task[Any], deadline: float | None) -> None:
         """`starting` returns grpcio's call, or raises why there is none. `deadline` is in the event loop's time."""
         self._starting = starting
@@ -156,6 +159,8 @@ class _StreamResponse(DeferredCall):
 
 class _StreamRequest(DeferredCall):
     async def write(self, request: Any) -> None:
+        if self.cancelled():  # As in grpcio. CancelledError would end the writing task without a word.
+            raise asyncio.InvalidStateError("RPC already finished.")
         call = await self._started()
         await call.write(request)
 
