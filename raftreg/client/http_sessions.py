@@ -187,9 +187,10 @@ async def _read_ahead(response: ClientResponse) -> None:
     """Receive the body now, so that a request can be retried if the instance dies after sending the headers."""
     mode = read_ahead.get()
     is_small = response.content_length is not None and response.content_length <= _SMALL_BODY_MAX
+    is_compressed = "Content-Encoding" in response.headers  # It may grow a thousandfold.
     if mode == "all":
         await response.read()
-    elif mode == "small" and is_small and not response.content.is_eof():
+    elif mode == "small" and is_small and not is_compressed and not response.content.is_eof():
         try:
             # `response.read` would keep a copy, and return bytes again that the caller has streamed.
             body = await response.content.read()

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import gzip
 import itertools
 import pickle
 import socket
@@ -21,6 +22,7 @@ import requests
 from aiohttp import web
 
 from raftreg.client import AsyncClient, Client, consistent_hash, plugins
+from tests.asynchronous import until
 from tests.client.callers import LIBRARIES, calling
 from tests.client.listening import Program
 from tests.dev_node import DevNode
@@ -611,6 +613,33 @@ async def test_a_hanging_instance_cannot_take_all_connections_of_httpx(service, 
             assert 200 == (await http.get("/")).status_code
             for response in stuck:
                 await response.aclose()
+
+
+async def test_httpx_requests_wait_for_their_turn_outside_the_pool(service, node, monkeypatch):
+    monkeypatch.setattr(plugins.httpx, "_SERVICE_REQUESTS_MAX", 2)
+    service.add(hangs)
+    async with AsyncClient(node.address) as registry:
+        transport = plugins.httpx.AsyncServiceTransport(registry, service.name)
+        async with httpx.AsyncClient(transport=transport, base_url=f"http://{service.name}") as http:
+            stuck = [asyncio.create_task(http.get("/", timeout=60)) for _ in range(2)]
+            await until(lambda: service.requests[hangs] == 2)
+            with pytest.raises(httpx.PoolTimeout, match="too many requests"):
+                await http.get("/", timeout=0.1)
+            for request in stuck:
+                request.cancel()
+            await asyncio.wait(stuck)
+            with pytest.raises(httpx.ReadTimeout):
+                await http.get("/", timeout=httpx.Timeout(20, read=0.1))
+
+
+async def test_aiohttp_does_not_unpack_a_compressed_body_ahead(service, node):
+    async def sends_zeros(request):
+        return web.Response(body=gzip.compress(bytes(size)), headers={"Content-Encoding": "gzip"})
+
+    size = 100_000_000
+    service.add(sends_zeros)
+    async with AsyncClient(node.address) as registry, registry.http(service.name).get("/") as response:
+        assert len(await response.content.readany()) < size
 
 
 def test_requests_drops_its_connections_to_instances_that_have_left(service, node, registry):

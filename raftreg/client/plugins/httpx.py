@@ -3,6 +3,7 @@
 httpx sees only the URL with the service's name, so redirects, cookies and authentication work as for any host.
 """
 
+import asyncio
 import ssl
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import aclosing, closing
@@ -29,6 +30,9 @@ _Pool = TypeVar("_Pool")
 # httpx's defaults, but without its limit of 100 connections. A hanging instance would occupy them all, and the
 # asynchronous pool loses connections for good when requests time out in its queue.
 _SERVICE_LIMITS: Final = httpx.Limits(max_connections=None, max_keepalive_connections=20)
+# Further asynchronous requests wait outside the pool, so that a burst stays below the usual 1,024 open files. The pool
+# also takes so long to manage thousands of requests that it would block the event loop.
+_SERVICE_REQUESTS_MAX: Final = 300
 
 
 class ServiceTransport(httpx.BaseTransport):
@@ -105,12 +109,26 @@ class AsyncServiceTransport(httpx.AsyncBaseTransport):
         self._pools = _Pools(
             httpx.AsyncHTTPTransport, balancers_by_host(services, tag, by, prefer), identity, options
         )
+        requests_max = options.get("limits", _SERVICE_LIMITS).max_connections or _SERVICE_REQUESTS_MAX
+        self._turns = {service: asyncio.Semaphore(requests_max) for service in services}
 
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
         pool, balancer = self._pools.route(request.url)
         if balancer is None:
             return await pool.handle_async_request(request)
-        return await self._send(request, pool, balancer, _attempts(request))
+        turns = self._turns[balancer.service]
+        timeout_s = request.extensions.get("timeout", {}).get("pool") if turns.locked() else None
+        try:
+            async with asyncio.timeout(timeout_s):
+                await turns.acquire()
+        except TimeoutError:
+            raise httpx.PoolTimeout(
+                f'"{balancer.service}" has too many requests in progress', request=request
+            ) from None
+        try:
+            return await self._send(request, pool, balancer, _attempts(request))
+        finally:
+            turns.release()
 
     async def aclose(self) -> None:
         for pool in self._pools.all():
