@@ -11,9 +11,9 @@ from raftreg.client.threads import DaemonExecutor, application_threads
 
 log = logging.getLogger("raftreg.client")
 
-_PATIENCE_TIMEOUTS: Final = (
-    3  # A stuck call is first abandoned after this many timeouts, which make up one TTL.
-)
+# A stuck call is first abandoned after this many timeouts, which make up one TTL.
+_PATIENCE_TIMEOUTS: Final = 3
+_PATIENCE_MAX_S: Final = 300.0  # the longest that stuck calls delay the recovery from an outage
 
 ReadyFunction = Callable[[], bool | Awaitable[bool]]
 
@@ -32,6 +32,12 @@ def _call_in_thread(ready: ReadyFunction) -> bool | Awaitable[bool]:
         raise RuntimeError(f"`ready` raised {type(error).__name__}") from error
 
 
+def _retrieve_error(call: asyncio.Task[bool]) -> None:
+    """Keep asyncio from logging the error of a call whose timeout was already reported."""
+    if not call.cancelled():
+        call.exception()
+
+
 class Readiness:
     """Calls `ready`, one call at a time unless one is stuck. A synchronous function runs in a thread."""
 
@@ -41,6 +47,7 @@ class Readiness:
         self._ready = ready
         self._timeout_s = timeout_s
         self._thread_call: Future[bool | Awaitable[bool]] | None = None
+        self._task: asyncio.Task[bool] | None = None
         self._called_at = 0.0  # when that call began, in the event loop's time
         self._patience_s = _PATIENCE_TIMEOUTS * timeout_s
         self.is_first_call_running = False
@@ -55,38 +62,45 @@ class Readiness:
         if self._ready is None or not self._may_call():
             return
         self.is_first_call_running = not self._has_result
-        deadline = asyncio.timeout(self._timeout_s)
+        # In a task of its own, which is not awaited after its cancellation: asyncpg's cleanup can hang forever.
+        # Also, before Python 3.13 a TaskGroup that fails marks its task as cancelled.
+        call = asyncio.create_task(self._call(self._ready))
+        call.add_done_callback(_retrieve_error)
+        self._task = call
         try:
-            async with deadline:
-                # In a task of its own, because before Python 3.13 a TaskGroup that fails marks its task as cancelled.
-                is_ready = await asyncio.create_task(self._call(self._ready))
+            await asyncio.wait([call], timeout=self._timeout_s)
+        finally:
+            is_late = call.cancel()
+        if is_late:
+            self._fail(f"`ready` did not return within {self._timeout_s:.1f} s.", None)
+        else:
+            self._record(call)
+        self._has_result = True
+        self.is_first_call_running = False
+
+    def _record(self, call: asyncio.Task[bool]) -> None:
+        try:
+            is_ready = call.result()
         except (Exception, asyncio.CancelledError) as error:
-            task = asyncio.current_task()
-            if isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling():
-                raise  # The heartbeats were cancelled, and not just something that `ready` awaited.
-            if deadline.expired():
-                self._fail(f"`ready` did not return within {self._timeout_s:.1f} s.", None)
-            else:
-                # Everyone who may look up the service sees this text, and the error's message may hold a secret.
-                self._fail(f"`ready` raised {type(error).__name__}.", error)
+            # Everyone who may look up the service sees this text, and the error's message may hold a secret.
+            self._fail(f"`ready` raised {type(error).__name__}.", error)
         else:
             if not is_ready:
                 self._fail("The application is not ready.", None)
             elif self.problem:
                 log.info("This instance of %s is ready.", self._service)
                 self.problem = ""
-        self._has_result = True
-        self.is_first_call_running = False
 
     def _may_call(self) -> bool:
         """Return whether the last call has ended, or has been stuck for so long that another is worth trying."""
         now = asyncio.get_running_loop().time()
-        if self._thread_call is None or self._thread_call.done():
+        if all(call is None or call.done() for call in (self._task, self._thread_call)):
             self._patience_s = _PATIENCE_TIMEOUTS * self._timeout_s
         elif now - self._called_at < self._patience_s:
             return False
         else:
-            self._patience_s *= 2  # A thread cannot be cancelled, so stuck ones must add up only slowly.
+            # Stuck calls cannot be ended, so they must add up only slowly.
+            self._patience_s = min(2 * self._patience_s, _PATIENCE_MAX_S)
         self._called_at = now
         return True
 

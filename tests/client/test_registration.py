@@ -345,6 +345,28 @@ async def test_ready_is_called_again_if_one_call_never_returns():
         released.set()
 
 
+async def test_ready_is_called_again_if_the_cleanup_of_a_cancelled_call_hangs():
+    async def ready():
+        calls.append(True)
+        if len(calls) == 1:
+            try:
+                await released.wait()
+            finally:
+                await released.wait()
+        return True
+
+    calls = []
+    released = asyncio.Event()
+    readiness = Readiness("web", ready, timeout_s=0.1)
+    async with asyncio.timeout(20):
+        await readiness.update()
+        assert "did not return" in readiness.problem
+        while readiness.problem:
+            await asyncio.sleep(0.05)
+            await readiness.update()
+    released.set()
+
+
 async def test_calls_of_ready_that_all_hang_become_rare():
     def ready():
         calls.append(True)
