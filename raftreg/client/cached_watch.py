@@ -96,6 +96,7 @@ class CachedWatch:
             with self._reporting_if_stuck("A write to `cache_dir` does not finish. Check that disk."):
                 await self._store()
             for subscription in list(self._subscriptions):
+                subscription._notify_again_if_missed()
                 subscription._warn_if_stuck(_STUCK_S)
             latest_when_sent = self._latest
 

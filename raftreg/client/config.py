@@ -21,7 +21,7 @@ from raftreg.client.subscriptions import ChangeSubscription
 from raftreg.client.supervision import STALE_S
 from raftreg.client.transport import Requests
 from raftreg.client.valid_settings import ValidSettings
-from raftreg.client.watch import run_blocking
+from raftreg.client.watch import run_validators
 from raftreg.errors import Denied, RaftregError
 
 log = logging.getLogger("raftreg.client")
@@ -109,7 +109,7 @@ class _SettingsUpdater(Generic[T]):
         if not self.watch.has_data or not self._settings.has_value:
             await self._load_valid_values(entries)
         # The application's validators may be slow, and must not delay heartbeats.
-        await run_blocking(self._settings.update, entries)
+        await run_validators(self._settings.update, entries)
         # The watch's request shares this dictionary, so its next query reports the outcome.
         self._parameters |= self._confirmation()
         rejected = [f"{key} is not in use: {reason}" for key, reason in self._settings.rejected.items()]
@@ -131,7 +131,7 @@ class _SettingsUpdater(Generic[T]):
         except msgspec.DecodeError:
             self._disk_cache.report_damage(self._valid_values_key)
         else:
-            await run_blocking(self._settings.assume, values, current)
+            await run_validators(self._settings.assume, values, current)
 
     def _confirmation(self) -> dict[str, object]:
         """Return the parameters that report which values are in use. A rejected value is no evidence for a rollout."""
@@ -200,7 +200,7 @@ class FollowedSettings(Generic[T]):
         """Start watching, and wait for the first values. Raises InvalidSettings if a required one is missing."""
         if not self._has_tried_defaults:
             # The model's constructor may block, or use the synchronous client.
-            await run_blocking(self._build_defaults)
+            await run_validators(self._build_defaults)
         if self._settings.has_value:
             self._watch.state.consequence = "The settings use their defaults."
         self._watches.start(self._watch.state, self._watch.follow)

@@ -1,7 +1,7 @@
 """A background event loop thread, shared by all synchronous clients of a process.
 
 It works alongside any other event loop, such as Jupyter's. It is paused during a fork, so that none of its threads is
-running, and the child starts a new loop. Under gevent it is a greenlet, which needs no pause.
+at work, and the child starts a new loop. Under gevent it is a greenlet, which needs no pause.
 """
 
 import asyncio
@@ -42,9 +42,9 @@ log = logging.getLogger("raftreg.client")
 
 T = TypeVar("T")
 
-# How long a fork waits for a DNS lookup, file I/O or a validator, which may itself be waiting for the paused loop.
+# How long a fork waits for a DNS lookup or file I/O, and the program's exit for the application's functions.
 _JOIN_S: Final = 1.0
-# How long it waits before that for callbacks and `ready`, which may import modules or connect to a database.
+# How long a fork waits for callbacks, validators and `ready`, which may import modules or connect to a database.
 _APPLICATION_JOIN_S: Final = 5.0
 _PAUSE_S: Final = 3.0  # how long it waits for the loop itself; less than would cost a lock
 
@@ -126,6 +126,7 @@ class LoopThread:
         self._closing: set[Callable[[], Coroutine[Any, Any, None]]] = set()
         self.pid = os.getpid()
         self._stuck_thread: threading.Thread | None = None  # one that `stop` has given up waiting for
+        self._may_resume: threading.Event | None = None  # exists while the loop is parked
         self._stops = 0  # A thread may run the loop until this count changes.
         self._stops_at_start = 0  # the count with which the thread that runs the loop was started
         self.start()
@@ -176,6 +177,29 @@ class LoopThread:
         self._thread.join(_PAUSE_S)
         self._stuck_thread = self._thread if self._thread.is_alive() else None
         self._executor_threads.join(_JOIN_S)
+
+    def park(self) -> None:
+        """Like `stop`, but keep the thread. At the limit of tasks, a forked child would take its place for good."""
+        has_parked = threading.Event()
+        may_resume = threading.Event()
+        self._may_resume = may_resume
+
+        def wait() -> None:
+            has_parked.set()
+            may_resume.wait()
+
+        self.call_soon(wait)
+        has_parked.wait(_PAUSE_S)
+        self._executor_threads.join(_JOIN_S)
+
+    def resume(self) -> None:
+        """Undo `park` or `stop`."""
+        may_resume = self._may_resume
+        self._may_resume = None
+        if may_resume is None:
+            self.start()
+        else:
+            may_resume.set()
 
     def _stop_if_requested(self) -> None:
         if self._stops_at_start != self._stops:  # Otherwise the request was meant for an earlier thread.
@@ -328,8 +352,10 @@ def _warn_of_running_function() -> None:
     )
 
 
-def _pause_loop() -> None:
+def _pause_loop(*, ends_thread: bool = False) -> None:
     """Pause the loop. The lock stays held until `_after_in_parent`, so that no thread starts a loop meanwhile.
+
+    The thread must end for gevent's patching, and for a fork by uWSGI; see `_before_uwsgi_fork`.
 
     A greenlet is not paused. Waiting for it would let other greenlets fork inside this hook, and Python would ignore
     a `gevent.Timeout` that expires here.
@@ -338,7 +364,10 @@ def _pause_loop() -> None:
     process.lock.acquire()
     process.fork_depth += 1
     if process.fork_depth == 1 and process.loop_thread is not None and not process.loop_thread.is_greenlet:
-        process.loop_thread.stop()
+        if ends_thread or uwsgi_hooks.is_active():
+            process.loop_thread.stop()
+        else:
+            process.loop_thread.park()
 
 
 def _before_uwsgi_fork() -> None:
@@ -363,7 +392,7 @@ def _after_in_parent() -> None:
         if process.fork_depth or process.loop_thread is None:
             return
         if not process.loop_thread.is_greenlet:
-            process.loop_thread.start()
+            process.loop_thread.resume()
         if is_patched_by_gevent("threading"):
             gunicorn_hooks.let_master_run_greenlets()
     finally:
@@ -396,7 +425,7 @@ def _pause_while_gevent_patches(event: object) -> None:
         # In a forked child, the short-lived thread that resumes callbacks could otherwise come to own the greenlet.
         if not is_patched_by_gevent("selectors"):
             shared_loop_thread()
-        _pause_loop()
+        _pause_loop(ends_thread=True)
     elif isinstance(event, events.GeventDidPatchAllEvent):
         _after_in_parent()
         _warn_if_greenlets_do_not_run()
@@ -406,6 +435,8 @@ def _at_exit() -> None:
     loop_thread = _this_process().loop_thread
     if loop_thread is not None:
         loop_thread.close()
+    # Before Python 3.14, ending a daemon thread inside an extension such as pydantic's aborts the process.
+    application_threads.join(_JOIN_S)
 
 
 os.register_at_fork(before=_before_fork, after_in_parent=_after_in_parent, after_in_child=_after_in_child)

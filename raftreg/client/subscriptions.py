@@ -84,6 +84,11 @@ class ChangeSubscription:
             self._delivered = None
         self._reset_for_process()
 
+    def _notify_again_if_missed(self) -> None:
+        """Deliver a change for which no thread could start, as at the process's limit of tasks."""
+        if self._has_news and not self._has_thread and not self._is_closed:
+            self._notify()
+
     def _warn_if_stuck(self, limit_s: float) -> None:
         """Warn once if a change is waiting for a call that has been running for `limit_s`."""
         if self._is_inherited:

@@ -103,7 +103,8 @@ class ThreadGroup:
         self._threads.clear()
 
 
-application_threads: Final = ThreadGroup()  # They run the application's callbacks and `ready` functions.
+# They run the application's callbacks, validators and `ready` functions.
+application_threads: Final = ThreadGroup()
 
 
 def wait_for_started_threads(timeout_s: float) -> None:

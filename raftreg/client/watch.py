@@ -9,7 +9,7 @@ from typing import Any, Final, TypeVar
 
 from raftreg.client.loop_thread import is_on_shared_loop
 from raftreg.client.supervision import STALE_S, Health, WatchState
-from raftreg.client.threads import DaemonExecutor, ThreadGroup
+from raftreg.client.threads import DaemonExecutor, ThreadGroup, application_threads
 from raftreg.clock import Clock
 from raftreg.errors import RaftregError
 
@@ -230,4 +230,10 @@ async def run_blocking(function: Callable[..., T], *arguments: object) -> T:
     # The shared loop's executor starts a thread for each call too, and a fork waits for those.
     # On any loop, it is a daemon thread, because a name lookup that hangs must not delay the program's exit.
     executor = None if is_on_shared_loop() else DaemonExecutor(ThreadGroup())
+    return await asyncio.get_running_loop().run_in_executor(executor, function, *arguments)
+
+
+async def run_validators(function: Callable[..., T], *arguments: object) -> T:
+    """Like `run_blocking`, for the application's code, for which forks and the program's exit wait briefly."""
+    executor = DaemonExecutor(application_threads)
     return await asyncio.get_running_loop().run_in_executor(executor, function, *arguments)

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from raftreg.client import Client
+from raftreg.client.threads import application_threads
 from tests.e2e.cluster import request, wait_until
 
 pytestmark = pytest.mark.quick
@@ -171,3 +172,22 @@ def test_repeated_calls_leave_open_only_the_settings_that_are_in_use(registry):
     registry.kv.put("repeated/requests", "11")
     wait_until("the change", lambda: kept.value.requests == 11 and called_back[-1].requests == 11)
     assert any(limits.requests == 11 for limits in iterator)
+
+
+def test_a_callback_gets_a_change_for_which_no_thread_could_start(registry, monkeypatch, short_waits):
+    def start_unless_first(function, name):
+        if "configuration" in name and not refused:
+            refused.append(name)
+            raise RuntimeError("can't start new thread")
+        start(function, name)
+
+    seen = []
+    refused = []
+    registry.config("no-thread/", Limits).on_change(lambda limits: seen.append(limits.requests))
+    wait_until("the first call", lambda: seen == [10])
+    application_threads.join(20)
+    start = application_threads.start
+    monkeypatch.setattr(application_threads, "start", start_unless_first)
+    registry.kv.put("no-thread/requests", "11")
+    wait_until("the change", lambda: seen == [10, 11], 20)
+    assert refused

@@ -742,3 +742,43 @@ def test_a_name_lookup_that_hangs_does_not_delay_the_exit(run):
         asyncio.run(main())
     """
     assert "unavailable" == run(program)
+
+
+def test_the_client_needs_no_new_thread_after_a_fork(run):
+    """At the limit of tasks, the child takes the last free one."""
+    program = """
+        def refuse(thread):
+            raise RuntimeError("can't start new thread")
+
+        registry = Client()
+        registry.kv.put(KEY, "1")
+        threading.Thread.start = refuse
+        signal.alarm(20)
+        if os.fork() == 0:
+            os._exit(0)
+        os.wait()
+        print(registry.kv.get(KEY).text)
+    """
+    assert "1" == run(program)
+
+
+def test_the_exit_waits_for_a_validator(run):
+    """Python would end its thread, which aborts the process if that is inside an extension such as pydantic's."""
+    program = """
+        @dataclasses.dataclass
+        class Checked:
+            size: int = 0
+
+            def __post_init__(self):
+                if self.size == 2:
+                    validating.set()
+                    time.sleep(0.2)
+                    print("validated", flush=True)
+
+        validating = threading.Event()
+        registry = Client()
+        settings = registry.config(PREFIX, Checked)
+        registry.kv.put(KEY, "2")
+        validating.wait(60)
+    """
+    assert "validated" == run(program)
