@@ -374,3 +374,18 @@ async def test_a_write_to_a_cancelled_call_does_not_cancel_the_writing_task(node
         call.cancel()
         with pytest.raises(asyncio.InvalidStateError):
             await call.write(b"first")
+
+
+async def test_closing_ends_a_dropped_stream_of_a_removed_instance(node):
+    async with greeter(b"a") as port, AsyncClient(node.address) as registry:
+        node.register("dropped-greeter", port)
+        async with plugins.grpc.channel("dropped-greeter", registry=registry) as channel:
+            call = channel.stream_stream("/shop.Greeter/Echo")()
+            await call.write(b"first")
+            running = call._call  # as an unfinished iteration of the responses refers to it
+            del call
+            node.put(f"/v1/agent/service/deregister/dropped-greeter-{port}")
+            await registry.lookup("dropped-greeter", max_age=0)
+            with pytest.raises(grpc.aio.AioRpcError):
+                await channel.unary_unary("/shop.Greeter/Greet")(b"")
+        assert running.cancelled()

@@ -103,7 +103,7 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         self._accepts_calls = True
         self._polling = asyncio.Lock()
         # Weak, because grpcio cancels a stream that its caller has dropped.
-        self._open_calls: WeakSet[DeferredCall] = WeakSet()
+        self._open_calls: WeakSet[Any] = WeakSet()
         self._own_loop: asyncio.AbstractEventLoop | None = None
         with suppress(RuntimeError):  # A channel may be created before its event loop.
             self._own_loop = asyncio.get_running_loop()
@@ -217,9 +217,9 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
             wait_for_ready=False,  # `_find` has waited. This channel would wait for its one address, even if dead.
             compression=options.compression,
         )
-        if (
-            method.call_type == "unary_unary"
-        ):  # A stream may last for hours, and end with a deadline as planned.
+        self._open_calls.add(call)  # grpcio may keep a stream running after its caller has dropped it.
+        # A stream may last for hours, and end with a deadline as planned.
+        if method.call_type == "unary_unary":
             self._record_outcome(call, instance)
         return call
 

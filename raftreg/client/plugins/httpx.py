@@ -56,8 +56,9 @@ class ServiceTransport(httpx.BaseTransport):
                 "registry must be a raftreg Client. For an AsyncClient, use AsyncServiceTransport."
             )
         self._registry = registry
+        limits = options.get("limits", _SERVICE_LIMITS)
         self._pools = _Pools(
-            httpx.HTTPTransport, balancers_by_host(services, tag, by, prefer), identity, options
+            httpx.HTTPTransport, balancers_by_host(services, tag, by, prefer), identity, options, limits
         )
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
@@ -106,10 +107,19 @@ class AsyncServiceTransport(httpx.AsyncBaseTransport):
         if not isinstance(registry, AsyncClient):
             raise TypeError("registry must be a raftreg AsyncClient. For a Client, use ServiceTransport.")
         self._registry = registry
+        limits = options.get("limits", _SERVICE_LIMITS)
         self._pools = _Pools(
-            httpx.AsyncHTTPTransport, balancers_by_host(services, tag, by, prefer), identity, options
+            httpx.AsyncHTTPTransport,
+            balancers_by_host(services, tag, by, prefer),
+            identity,
+            options,
+            # The turns enforce `max_connections`. In the pool, connections lost to cancellations would use it up.
+            httpx.Limits(
+                max_keepalive_connections=limits.max_keepalive_connections,
+                keepalive_expiry=limits.keepalive_expiry,
+            ),
         )
-        requests_max = options.get("limits", _SERVICE_LIMITS).max_connections or _SERVICE_REQUESTS_MAX
+        requests_max = limits.max_connections or _SERVICE_REQUESTS_MAX
         self._turns = {service: asyncio.Semaphore(requests_max) for service in services}
 
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
@@ -126,9 +136,12 @@ class AsyncServiceTransport(httpx.AsyncBaseTransport):
                 f'"{balancer.service}" has too many requests in progress', request=request
             ) from None
         try:
-            return await self._send(request, pool, balancer, _attempts(request))
-        finally:
+            response = await self._send(request, pool, balancer, _attempts(request))
+        except BaseException:
             turns.release()
+            raise
+        response.keep_turn(turns.release)
+        return response
 
     async def aclose(self) -> None:
         for pool in self._pools.all():
@@ -140,7 +153,7 @@ class AsyncServiceTransport(httpx.AsyncBaseTransport):
         pool: httpx.AsyncHTTPTransport,
         balancer: Balancer,
         attempts: HttpAttempts,
-    ) -> httpx.Response:
+    ) -> "_Response":
         while True:
             try:
                 instance = attempts.begin(await self._registry._choose(balancer, attempts.tried))
@@ -167,6 +180,7 @@ class _Pools(Generic[_Pool]):
         balancers: Mapping[str, Balancer],
         identity: MeshIdentity | None,
         options: dict[str, Any],
+        service_limits: httpx.Limits,
     ) -> None:
         trust_env = options.get("trust_env", True)
         proxy = options.pop("proxy", None)
@@ -177,7 +191,7 @@ class _Pools(Generic[_Pool]):
         self._services: dict[str, tuple[_Pool, Balancer]] = {}
         for host, balancer in balancers.items():
             verify = tls if identity is None else mutual_tls_context(identity, balancer.service)
-            self._services[host] = create(verify=verify, **{"limits": _SERVICE_LIMITS, **options}), balancer
+            self._services[host] = create(verify=verify, **{**options, "limits": service_limits}), balancer
         self._default = create(verify=tls, proxy=proxy, **options)
         # httpx ignores HTTPS_PROXY and its relatives once it is given a transport.
         proxy_urls = getproxies() if trust_env and proxy is None else {}
@@ -255,6 +269,7 @@ class _OpenAttempt:
 
     attempts: HttpAttempts
     resend: Callable[[], Any]  # returns the next response, or an awaitable of it
+    end_turn: Callable[[], None] = lambda: None
 
 
 class _Response(httpx.Response):
@@ -267,6 +282,11 @@ class _Response(httpx.Response):
         # Take over the pool's response, with its open stream. httpx cannot be told to create a subclass.
         vars(self).update(vars(response))
         self._attempt: _OpenAttempt | None = attempt
+
+    def keep_turn(self, end_turn: Callable[[], None]) -> None:
+        """Keep the request's turn until the body has been read as a whole, or the caller streams it."""
+        if self._attempt is not None:
+            self._attempt.end_turn = end_turn
 
     def read(self) -> bytes:
         attempt = self._take_attempt()
@@ -304,6 +324,8 @@ class _Response(httpx.Response):
             self._adopt(replacement, error)
         else:
             attempt.attempts.finish(self.status_code)
+        finally:
+            attempt.end_turn()
         return self.content
 
     def iter_raw(self, chunk_size: int | None = None) -> Iterator[bytes]:
@@ -324,7 +346,9 @@ class _Response(httpx.Response):
 
     async def aclose(self) -> None:
         self._finish_stream()
-        await super().aclose()
+        if not self.is_closed:
+            # A cancellation in the middle would leave the connection open for good.
+            await asyncio.shield(super().aclose())
 
     def _take_attempt(self) -> _OpenAttempt | None:
         """Return the attempt to the first caller, which must end it."""
@@ -336,6 +360,7 @@ class _Response(httpx.Response):
         """End the attempt, unless `read` has taken it. The duration of a stream is not the instance's latency."""
         attempt = self._take_attempt()
         if attempt is not None:
+            attempt.end_turn()
             attempt.attempts.finish(self.status_code)
 
     def _adopt(self, replacement: httpx.Response, error: BaseException) -> None:
