@@ -95,19 +95,22 @@ class ValidSettings(Generic[T]):
         self.rejected = {}
         self._unsupported = []
         settings: _Settings = {}
-        unknown: list[str] = []
+        unused: dict[str, str] = {}  # the keys that have no effect, with the reasons
         for entry in entries:
             name = relative_key(entry, self._prefix)
             if not name:
                 continue
             stored[entry.key] = entry.value
             if fields := self._model.find(name):
-                settings |= self._convert(entry.key, entry.value, fields)
+                for path, setting in self._convert(entry.key, entry.value, fields).items():
+                    if path in settings and settings[path].key != setting.key:
+                        unused[settings[path].key] = f"the key {setting.key!r} sets the same field"
+                    settings[path] = setting
             else:
-                unknown.append(entry.key)
+                unused[entry.key] = "there is no such field"
         if settings != previous or not self.has_value:
             self._apply(settings)
-        self._report(unknown, stored)
+        self._report(unused, stored)
         return self._in_use != previous
 
     def _convert(self, key: str, stored: bytes, fields: tuple[SettingsField, ...]) -> _Settings:
@@ -180,10 +183,10 @@ class ValidSettings(Generic[T]):
             self.has_value = True
         return None
 
-    def _report(self, unknown: list[str], stored: dict[str, bytes]) -> None:
-        """Log each unknown key and each rejected value once."""
+    def _report(self, unused: dict[str, str], stored: dict[str, bytes]) -> None:
+        """Log each unused key and each rejected value once."""
         problems = {(key, stored.get(key)): reason for key, reason in self.rejected.items()}
-        problems |= {(key, None): "there is no such field" for key in unknown}
+        problems |= {(key, None): reason for key, reason in unused.items()}
         for (key, content), reason in problems.items():
             if (key, content) not in self._reported:
                 name = key if key.isprintable() else repr(key)

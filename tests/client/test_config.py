@@ -191,3 +191,14 @@ def test_a_callback_gets_a_change_for_which_no_thread_could_start(registry, monk
     registry.kv.put("no-thread/requests", "11")
     wait_until("the change", lambda: seen == [10, 11], 20)
     assert refused
+
+
+def test_two_keys_for_one_field_cause_a_warning(registry, caplog):
+    @dataclass
+    class Job:
+        dry_run: bool = False
+
+    registry.kv.put("two-keys/dry-run", "true")
+    registry.kv.put("two-keys/dry_run", "false")
+    assert registry.config("two-keys/", Job).value.dry_run is False
+    wait_until("the warning", lambda: "'two-keys/dry_run' sets the same field" in caplog.text, 20)
