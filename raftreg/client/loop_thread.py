@@ -13,6 +13,7 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar
 
 import raftreg.client.gunicorn_hooks as gunicorn_hooks
@@ -46,7 +47,7 @@ T = TypeVar("T")
 _JOIN_S: Final = 1.0
 # How long a fork waits for callbacks, validators and `ready`, which may import modules or connect to a database.
 _APPLICATION_JOIN_S: Final = 5.0
-_PAUSE_S: Final = 3.0  # how long it waits for the loop itself; less than would cost a lock
+_PAUSE_S: Final = 3.0  # how long it and the loop wait for each other; less than would cost a lock
 
 
 class _BlockingCall(Generic[T]):
@@ -112,6 +113,29 @@ def _warn_if_greenlets_do_not_run() -> None:
         )
 
 
+class _Parking:
+    """Holds up the loop during a fork. A signal handler can run anywhere in the fork, even inside `Event.set`."""
+
+    def __init__(self) -> None:
+        self.forking_thread = threading.get_ident()
+        self._arriving = threading.Lock()
+        self._staying = threading.Lock()
+        self._arriving.acquire()
+        self._staying.acquire()
+
+    def stay(self) -> None:
+        """Block the loop until `end`, which an exception from a signal handler can skip."""
+        self._arriving.release()
+        self._staying.acquire(timeout=_PAUSE_S)
+
+    def wait_for_loop(self) -> None:
+        self._arriving.acquire(timeout=_PAUSE_S)
+
+    def end(self) -> None:
+        with suppress(RuntimeError):  # It has ended already.
+            self._staying.release()
+
+
 class LoopThread:
     """Runs coroutines on the background loop for other threads."""
 
@@ -126,7 +150,7 @@ class LoopThread:
         self._closing: set[Callable[[], Coroutine[Any, Any, None]]] = set()
         self.pid = os.getpid()
         self._stuck_thread: threading.Thread | None = None  # one that `stop` has given up waiting for
-        self._may_resume: threading.Event | None = None  # exists while the loop is parked
+        self._parking: _Parking | None = None  # exists while the loop is parked
         self._stops = 0  # A thread may run the loop until this count changes.
         self._stops_at_start = 0  # the count with which the thread that runs the loop was started
         self.start()
@@ -180,26 +204,18 @@ class LoopThread:
 
     def park(self) -> None:
         """Like `stop`, but keep the thread. At the limit of tasks, a forked child would take its place for good."""
-        has_parked = threading.Event()
-        may_resume = threading.Event()
-        self._may_resume = may_resume
-
-        def wait() -> None:
-            has_parked.set()
-            may_resume.wait()
-
-        self.call_soon(wait)
-        has_parked.wait(_PAUSE_S)
+        self._parking = _Parking()
+        self.call_soon(self._parking.stay)
+        self._parking.wait_for_loop()
         self._executor_threads.join(_JOIN_S)
 
     def resume(self) -> None:
         """Undo `park` or `stop`."""
-        may_resume = self._may_resume
-        self._may_resume = None
-        if may_resume is None:
+        if self._parking is None:
             self.start()
         else:
-            may_resume.set()
+            self._parking.end()
+            self._parking = None
 
     def _stop_if_requested(self) -> None:
         if self._stops_at_start != self._stops:  # Otherwise the request was meant for an earlier thread.
@@ -222,6 +238,8 @@ class LoopThread:
         if sys.is_finalizing():
             coroutine.close()
             raise RuntimeError("Python has already stopped the client's thread. Use `atexit` for this call.")
+        if (parking := self._parking) is not None and parking.forking_thread == threading.get_ident():
+            parking.end()  # The caller is a signal handler, for which the fork would wait forever.
         if is_patched_by_gevent("threading"):
             # The waiter comes first, because two threads that each create gevent's first hub can deadlock.
             call = _BlockingCall(coroutine, GreenletWaiter())
@@ -355,7 +373,7 @@ def _warn_of_running_function() -> None:
 def _pause_loop(*, ends_thread: bool = False) -> None:
     """Pause the loop. The lock stays held until `_after_in_parent`, so that no thread starts a loop meanwhile.
 
-    The thread must end for gevent's patching, and for a fork by uWSGI; see `_before_uwsgi_fork`.
+    The thread must end for gevent's patching, and for a fork by uWSGI's master; see `_before_uwsgi_fork`.
 
     A greenlet is not paused. Waiting for it would let other greenlets fork inside this hook, and Python would ignore
     a `gevent.Timeout` that expires here.
@@ -364,7 +382,7 @@ def _pause_loop(*, ends_thread: bool = False) -> None:
     process.lock.acquire()
     process.fork_depth += 1
     if process.fork_depth == 1 and process.loop_thread is not None and not process.loop_thread.is_greenlet:
-        if ends_thread or uwsgi_hooks.is_active():
+        if ends_thread or (uwsgi_hooks.is_active() and not uwsgi_hooks.is_worker()):
             process.loop_thread.stop()
         else:
             process.loop_thread.park()
@@ -401,8 +419,10 @@ def _after_in_parent() -> None:
 
 def _after_in_child() -> None:
     application_threads.forget()
-    while _processes:
-        _, ancestor = _processes.popitem()
+    for pid, ancestor in list(_processes.items()):
+        if pid == os.getpid() and not ancestor.fork_depth:
+            continue  # An earlier fork hook has used the client in this child.
+        del _processes[pid]
         _abandoned.append(ancestor)
         # The descriptors of an earlier ancestor may have been closed and reused since.
         if ancestor.fork_depth and ancestor.loop_thread is not None:

@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Any, Final, TypeVar
-from weakref import WeakSet
 
 from raftreg.client.greenlets import is_in_greenlet
 from raftreg.clock import SystemClock
@@ -69,7 +68,7 @@ class ThreadGroup:
     """Daemon threads for which a fork waits."""
 
     def __init__(self) -> None:
-        self._threads: WeakSet[threading.Thread] = WeakSet()
+        self._threads: set[threading.Thread] = set()
 
     def start(self, function: Callable[[], object], name: str) -> None:
         def run() -> None:
@@ -81,6 +80,9 @@ class ThreadGroup:
         thread = threading.Thread(target=run, name=name, daemon=True)
         with sigterm_unblocked():
             thread.start()
+        # Unlike iteration, the copy is safe while other threads change the set.
+        ended = [other for other in self._threads.copy() if not other.is_alive()]
+        self._threads.difference_update(ended)
         self._threads.add(thread)
         _started.append(thread.native_id)
 
@@ -89,14 +91,12 @@ class ThreadGroup:
         clock = SystemClock()
         deadline = clock.now() + timeout_s
         have_ended = True
-        while True:
-            try:
-                thread = self._threads.pop()  # Unlike iteration, this is safe while threads are added.
-            except KeyError:
-                return have_ended
-            if thread is not threading.current_thread():
-                thread.join(max(0.0, deadline - clock.now()))
-                have_ended = have_ended and not thread.is_alive()
+        while others := self._threads - {threading.current_thread()}:
+            thread = others.pop()
+            thread.join(max(0.0, deadline - clock.now()))
+            have_ended = have_ended and not thread.is_alive()
+            self._threads.discard(thread)  # Only now, because another thread may be forking too.
+        return have_ended
 
     def forget(self) -> None:
         """In a forked child, drop the parent's threads."""
@@ -169,6 +169,9 @@ class DaemonExecutor(ThreadPoolExecutor):
 
         try:
             self._group.start(call, "raftreg client call")
-        except RuntimeError:  # Since Python 3.12, no thread can start in an exit handler.
-            call()
+        except RuntimeError as error:
+            is_at_task_limit = "can't start new thread" in str(error)
+            if is_at_task_limit and self._group is application_threads:
+                raise  # The application's function could block the event loop.
+            call()  # Since Python 3.12, no thread can start in an exit handler either.
         return future

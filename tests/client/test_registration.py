@@ -367,6 +367,16 @@ async def test_ready_is_called_again_if_the_cleanup_of_a_cancelled_call_hangs():
     released.set()
 
 
+async def test_ready_does_not_run_on_the_event_loop_if_no_thread_can_start(monkeypatch):
+    def refuse(function, name):
+        raise RuntimeError("can't start new thread")
+
+    monkeypatch.setattr("raftreg.client.threads.application_threads.start", refuse)
+    readiness = Readiness("web", lambda: True, timeout_s=10)
+    await readiness.update()
+    assert "raised RuntimeError" in readiness.problem
+
+
 async def test_calls_of_ready_that_all_hang_become_rare():
     def ready():
         calls.append(True)
