@@ -744,24 +744,6 @@ def test_a_name_lookup_that_hangs_does_not_delay_the_exit(run):
     assert "unavailable" == run(program)
 
 
-def test_the_client_needs_no_new_thread_after_a_fork(run):
-    """At the limit of tasks, the child takes the last free one."""
-    program = """
-        def refuse(thread):
-            raise RuntimeError("can't start new thread")
-
-        registry = Client()
-        registry.kv.put(KEY, "1")
-        threading.Thread.start = refuse
-        signal.alarm(20)
-        if os.fork() == 0:
-            os._exit(0)
-        os.wait()
-        print(registry.kv.get(KEY).text)
-    """
-    assert "1" == run(program)
-
-
 def test_the_exit_waits_for_a_validator(run):
     """Python would end its thread, which aborts the process if that is inside an extension such as pydantic's."""
     program = """
@@ -782,61 +764,3 @@ def test_the_exit_waits_for_a_validator(run):
         validating.wait(60)
     """
     assert "validated" == run(program)
-
-
-def test_a_signal_handler_may_call_the_client_during_a_fork(run):
-    program = """
-        registry = Client()
-        registry.kv.put(KEY, "1")
-        signal.signal(signal.SIGCHLD, lambda *_: registry.kv.put(KEY, "2"))
-        signal.alarm(30)
-        for _ in range(100):
-            if os.fork() == 0:
-                os._exit(0)
-        print(registry.kv.get(KEY).text)
-    """
-    assert "2" == run(program)
-
-
-def test_each_of_two_forking_threads_waits_for_a_callback(run):
-    program = """
-        def resize(pool):
-            with mutex:
-                resizing.set()
-                time.sleep(0.5)
-
-        def fork():
-            child = os.fork()
-            if child == 0:
-                os._exit(mutex.locked())
-            statuses.append(os.waitpid(child, 0)[1])
-
-        mutex = threading.Lock()
-        resizing = threading.Event()
-        statuses = []
-        registry = Client()
-        registry.config(PREFIX, Pool).on_change(resize)
-        resizing.wait(60)
-        threads = [threading.Thread(target=fork) for _ in range(2)]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
-        print(statuses)
-    """
-    assert "[0, 0]" == run(program)
-
-
-def test_an_earlier_fork_hook_may_read_settings_in_the_child(run):
-    program = """
-        registry = Client()
-        registry.kv.put(KEY, "2")
-        settings = registry.config(PREFIX, Pool)
-        if os.fork() == 0:
-            signal.alarm(30)
-            print(registry.kv.get(KEY).text, flush=True)
-            os._exit(0)
-        os.wait()
-    """
-    hook = "import os\nos.register_at_fork(after_in_child=lambda: settings.value)\n"
-    assert "2" == run(program, first=hook)

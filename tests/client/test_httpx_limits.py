@@ -1,0 +1,93 @@
+"""The asynchronous httpx transport bounds its requests, and loses no connections to slow or cancelled ones."""
+
+import asyncio
+from contextlib import ExitStack, aclosing
+
+import httpx
+import pytest
+
+from raftreg.client import AsyncClient, plugins
+from tests.asynchronous import until
+from tests.client.test_http_transports import Service, echoes, hangs, hangs_in_the_body
+
+
+@pytest.fixture
+def service(node):
+    with ExitStack() as stack:
+        yield Service(node, stack)
+
+
+async def test_a_hanging_instance_cannot_take_all_connections_of_httpx(service, node):
+    service.add(hangs_in_the_body, echoes)
+    positions = [-1] + [0] * 100  # httpx's default limit for a whole pool is 100.
+    async with AsyncClient(node.address) as registry:
+        transport = plugins.httpx.AsyncServiceTransport(
+            registry, service.name, by=lambda instances, calls: instances[positions.pop()]
+        )
+        async with httpx.AsyncClient(
+            transport=transport, base_url=f"http://{service.name}", timeout=10
+        ) as http:
+            stuck = [await http.send(http.build_request("POST", "/"), stream=True) for _ in range(100)]
+            assert 200 == (await http.get("/")).status_code
+            for response in stuck:
+                await response.aclose()
+
+
+async def test_httpx_requests_wait_for_their_turn_outside_the_pool(service, node, monkeypatch):
+    monkeypatch.setattr(plugins.httpx, "_SERVICE_REQUESTS_MAX", 2)
+    service.add(hangs)
+    async with AsyncClient(node.address) as registry:
+        transport = plugins.httpx.AsyncServiceTransport(registry, service.name)
+        async with httpx.AsyncClient(transport=transport, base_url=f"http://{service.name}") as http:
+            stuck = [asyncio.create_task(http.get("/", timeout=60)) for _ in range(2)]
+            await until(lambda: service.requests[hangs] == 2)
+            with pytest.raises(httpx.PoolTimeout, match="too many requests"):
+                await http.get("/", timeout=0.1)
+            for request in stuck:
+                request.cancel()
+            await asyncio.wait(stuck)
+            with pytest.raises(httpx.ReadTimeout):
+                await http.get("/", timeout=httpx.Timeout(20, read=0.1))
+
+
+async def test_an_httpx_request_keeps_its_turn_until_its_body_is_read_or_streamed(service, node):
+    service.add(hangs_in_the_body)
+    async with AsyncClient(node.address) as registry:
+        limits = httpx.Limits(max_connections=1)
+        transport = plugins.httpx.AsyncServiceTransport(registry, service.name, limits=limits)
+        async with (
+            httpx.AsyncClient(transport=transport, base_url=f"http://{service.name}", timeout=20) as http,
+            http.stream("GET", "/") as streamed,
+        ):
+            with pytest.raises(httpx.PoolTimeout, match="too many requests"):
+                await http.get("/", timeout=0.1)
+            async with aclosing(streamed.aiter_raw()) as chunks:
+                assert b"half" == await anext(chunks)
+                # The pool has no limit of its own, which connections lost to cancellations would use up.
+                async with http.stream("GET", "/") as second:
+                    assert 200 == second.status_code
+
+
+async def test_a_cancellation_does_not_interrupt_the_closing_of_an_httpx_response(service, node):
+    async def close_slowly():
+        closing.set()
+        await asyncio.sleep(0.05)
+        await close()
+        closed.set()
+
+    closing = asyncio.Event()
+    closed = asyncio.Event()
+    service.add(hangs_in_the_body)
+    async with AsyncClient(node.address) as registry:
+        transport = plugins.httpx.AsyncServiceTransport(registry, service.name)
+        async with httpx.AsyncClient(
+            transport=transport, base_url=f"http://{service.name}", timeout=20
+        ) as http:
+            response = await http.send(http.build_request("GET", "/"), stream=True)
+            close = response.stream.aclose
+            response.stream.aclose = close_slowly
+            task = asyncio.create_task(response.aclose())
+            await closing.wait()
+            task.cancel()
+            await asyncio.wait_for(closed.wait(), 10)
+            assert task.cancelled()
