@@ -91,6 +91,8 @@ class ThreadGroup:
         clock = SystemClock()
         deadline = clock.now() + timeout_s
         have_ended = True
+        # Otherwise two callbacks that fork would wait for each other.
+        self._threads.discard(threading.current_thread())
         while others := self._threads - {threading.current_thread()}:
             thread = others.pop()
             thread.join(max(0.0, deadline - clock.now()))

@@ -103,6 +103,8 @@ class ValidSettings(Generic[T]):
             stored[entry.key] = entry.value
             if fields := self._model.find(name):
                 for path, setting in self._convert(entry.key, entry.value, fields).items():
+                    if path in settings and setting.key != entry.key:
+                        continue  # This key is invalid, and its fallback is an old value of another one.
                     if path in settings and settings[path].key != setting.key:
                         unused[settings[path].key] = f"the key {setting.key!r} sets the same field"
                     settings[path] = setting

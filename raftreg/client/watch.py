@@ -236,4 +236,8 @@ async def run_blocking(function: Callable[..., T], *arguments: object) -> T:
 async def run_validators(function: Callable[..., T], *arguments: object) -> T:
     """Like `run_blocking`, for the application's code, for which forks and the program's exit wait briefly."""
     executor = DaemonExecutor(application_threads)
-    return await asyncio.get_running_loop().run_in_executor(executor, function, *arguments)
+    try:
+        call = asyncio.get_running_loop().run_in_executor(executor, function, *arguments)
+    except RuntimeError:  # At the limit of tasks, the settings would otherwise start with their defaults.
+        return function(*arguments)
+    return await call

@@ -202,3 +202,25 @@ def test_two_keys_for_one_field_cause_a_warning(registry, caplog):
     registry.kv.put("two-keys/dry_run", "false")
     assert registry.config("two-keys/", Job).value.dry_run is False
     wait_until("the warning", lambda: "'two-keys/dry_run' sets the same field" in caplog.text, 20)
+
+
+def test_an_invalid_second_key_does_not_freeze_the_valid_one(registry):
+    @dataclass
+    class Job:
+        max_tries: int = 0
+
+    registry.kv.put("frozen/max-tries", "1")
+    registry.kv.put("frozen/max_tries", "many")
+    job = registry.config("frozen/", Job)
+    assert 1 == job.value.max_tries
+    registry.kv.put("frozen/max-tries", "2")
+    wait_until("the change", lambda: job.value.max_tries == 2, 20)
+
+
+def test_settings_are_loaded_even_if_no_thread_can_start(registry, monkeypatch):
+    def refuse(function, name):
+        raise RuntimeError("can't start new thread")
+
+    registry.kv.put("task-limit/requests", "11")
+    monkeypatch.setattr(application_threads, "start", refuse)
+    assert 11 == registry.config("task-limit/", Limits).value.requests

@@ -75,3 +75,26 @@ def test_an_earlier_fork_hook_may_read_settings_in_the_child(run):
     """
     hook = "import os\nos.register_at_fork(after_in_child=lambda: settings.value)\n"
     assert "2" == run(program, first=hook)
+
+
+def test_two_callbacks_that_fork_do_not_wait_for_each_other(run):
+    """If they did, one would give up and warn on standard error."""
+    program = """
+        def fork(pool):
+            both_called.wait(60)
+            child = os.fork()
+            if child == 0:
+                os._exit(0)
+            statuses.append(os.waitpid(child, 0)[1])
+
+        both_called = threading.Barrier(2)
+        statuses = []
+        registry = Client()
+        settings = registry.config(PREFIX, Pool)
+        settings.on_change(fork)
+        settings.on_change(fork)
+        wait_for(lambda: len(statuses) == 2)
+        registry.kv.get(KEY)
+        print(statuses)
+    """
+    assert "[0, 0]" == run(program)

@@ -1,7 +1,7 @@
 """The asynchronous httpx transport bounds its requests, and loses no connections to slow or cancelled ones."""
 
 import asyncio
-from contextlib import ExitStack, aclosing
+from contextlib import ExitStack
 
 import httpx
 import pytest
@@ -50,22 +50,26 @@ async def test_httpx_requests_wait_for_their_turn_outside_the_pool(service, node
                 await http.get("/", timeout=httpx.Timeout(20, read=0.1))
 
 
-async def test_an_httpx_request_keeps_its_turn_until_its_body_is_read_or_streamed(service, node):
+async def test_an_httpx_request_keeps_its_turn_only_while_its_body_is_read_as_a_whole(service, node):
+    async def on_headers(response):
+        has_headers.set()
+
+    has_headers = asyncio.Event()
     service.add(hangs_in_the_body)
     async with AsyncClient(node.address) as registry:
         limits = httpx.Limits(max_connections=1)
         transport = plugins.httpx.AsyncServiceTransport(registry, service.name, limits=limits)
         async with (
             httpx.AsyncClient(transport=transport, base_url=f"http://{service.name}", timeout=20) as http,
-            http.stream("GET", "/") as streamed,
+            http.stream("GET", "/"),  # unread, like a WebSocket, or a 401 while the token is renewed
         ):
+            http.event_hooks["response"].append(on_headers)
+            reading = asyncio.create_task(http.get("/"))
+            await asyncio.wait_for(has_headers.wait(), 10)
             with pytest.raises(httpx.PoolTimeout, match="too many requests"):
                 await http.get("/", timeout=0.1)
-            async with aclosing(streamed.aiter_raw()) as chunks:
-                assert b"half" == await anext(chunks)
-                # The pool has no limit of its own, which connections lost to cancellations would use up.
-                async with http.stream("GET", "/") as second:
-                    assert 200 == second.status_code
+            reading.cancel()
+            await asyncio.wait([reading])
 
 
 async def test_a_cancellation_does_not_interrupt_the_closing_of_an_httpx_response(service, node):

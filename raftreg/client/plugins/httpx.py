@@ -284,9 +284,18 @@ class _Response(httpx.Response):
         self._attempt: _OpenAttempt | None = attempt
 
     def keep_turn(self, end_turn: Callable[[], None]) -> None:
-        """Keep the request's turn until the body has been read as a whole, or the caller streams it."""
+        """Keep the request's turn while the body is read as a whole, if that begins before the caller waits.
+
+        The caller may be waiting for another request, as when it renews a token after a 401, or use a WebSocket.
+        """
         if self._attempt is not None:
             self._attempt.end_turn = end_turn
+            asyncio.get_running_loop().call_soon(self._end_turn_unless_reading)
+
+    def _end_turn_unless_reading(self) -> None:
+        if self._attempt is not None:
+            self._attempt.end_turn()
+            self._attempt.end_turn = lambda: None
 
     def read(self) -> bytes:
         attempt = self._take_attempt()
