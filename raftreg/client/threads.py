@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Any, Final, TypeVar
+from weakref import WeakSet
 
 from raftreg.client.greenlets import is_in_greenlet
 from raftreg.clock import SystemClock
@@ -69,9 +70,12 @@ class ThreadGroup:
 
     def __init__(self) -> None:
         self._threads: set[threading.Thread] = set()
+        # Nobody waits for a thread that has called `join`, or two callbacks that fork would wait for each other.
+        self._joiners: WeakSet[threading.Thread] = WeakSet()
 
     def start(self, function: Callable[[], object], name: str) -> None:
         def run() -> None:
+            self._threads.add(thread)  # The function may take a lock before `thread.start` has returned.
             try:
                 function()
             finally:
@@ -91,9 +95,8 @@ class ThreadGroup:
         clock = SystemClock()
         deadline = clock.now() + timeout_s
         have_ended = True
-        # Otherwise two callbacks that fork would wait for each other.
-        self._threads.discard(threading.current_thread())
-        while others := self._threads - {threading.current_thread()}:
+        self._joiners.add(threading.current_thread())
+        while others := [thread for thread in self._threads.copy() if thread not in self._joiners]:
             thread = others.pop()
             thread.join(max(0.0, deadline - clock.now()))
             have_ended = have_ended and not thread.is_alive()
