@@ -33,7 +33,7 @@ async def test_a_hanging_instance_cannot_take_all_connections_of_httpx(service, 
                 await response.aclose()
 
 
-async def test_httpx_requests_wait_for_their_turn_outside_the_pool(service, node, monkeypatch):
+async def test_httpx_requests_wait_for_a_slot_outside_the_pool(service, node, monkeypatch):
     monkeypatch.setattr(plugins.httpx, "_SERVICE_REQUESTS_MAX", 2)
     service.add(hangs)
     async with AsyncClient(node.address) as registry:
@@ -50,7 +50,7 @@ async def test_httpx_requests_wait_for_their_turn_outside_the_pool(service, node
                 await http.get("/", timeout=httpx.Timeout(20, read=0.1))
 
 
-async def test_an_httpx_request_keeps_its_turn_only_while_its_body_is_read_as_a_whole(service, node):
+async def test_an_httpx_request_keeps_its_slot_only_while_its_body_is_read_as_a_whole(service, node):
     async def on_headers(response):
         has_headers.set()
 

@@ -113,24 +113,24 @@ class AsyncServiceTransport(httpx.AsyncBaseTransport):
             balancers_by_host(services, tag, by, prefer),
             identity,
             options,
-            # The turns enforce `max_connections`. In the pool, connections lost to cancellations would use it up.
+            # The semaphores enforce `max_connections`. In the pool, connections lost to cancellations would use it up.
             httpx.Limits(
                 max_keepalive_connections=limits.max_keepalive_connections,
                 keepalive_expiry=limits.keepalive_expiry,
             ),
         )
         requests_max = limits.max_connections or _SERVICE_REQUESTS_MAX
-        self._turns = {service: asyncio.Semaphore(requests_max) for service in services}
+        self._slots = {service: asyncio.Semaphore(requests_max) for service in services}
 
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
         pool, balancer = self._pools.route(request.url)
         if balancer is None:
             return await pool.handle_async_request(request)
-        turns = self._turns[balancer.service]
-        timeout_s = request.extensions.get("timeout", {}).get("pool") if turns.locked() else None
+        slots = self._slots[balancer.service]
+        timeout_s = request.extensions.get("timeout", {}).get("pool") if slots.locked() else None
         try:
             async with asyncio.timeout(timeout_s):
-                await turns.acquire()
+                await slots.acquire()
         except TimeoutError:
             raise httpx.PoolTimeout(
                 f'"{balancer.service}" has too many requests in progress', request=request
@@ -138,9 +138,10 @@ class AsyncServiceTransport(httpx.AsyncBaseTransport):
         try:
             response = await self._send(request, pool, balancer, _attempts(request))
         except BaseException:
-            turns.release()
+            slots.release()
             raise
-        response.keep_turn(turns.release)
+        # httpx begins to read the body of an ordinary request before it next waits, and so before this callback.
+        asyncio.get_running_loop().call_soon(response.release_unless_reading, slots)
         return response
 
     async def aclose(self) -> None:
@@ -269,7 +270,6 @@ class _OpenAttempt:
 
     attempts: HttpAttempts
     resend: Callable[[], Any]  # returns the next response, or an awaitable of it
-    end_turn: Callable[[], None] = lambda: None
 
 
 class _Response(httpx.Response):
@@ -282,20 +282,19 @@ class _Response(httpx.Response):
         # Take over the pool's response, with its open stream. httpx cannot be told to create a subclass.
         vars(self).update(vars(response))
         self._attempt: _OpenAttempt | None = attempt
+        self._is_reading = False  # whether `aread` is running
+        self._release_after_reading: asyncio.Semaphore | None = None
 
-    def keep_turn(self, end_turn: Callable[[], None]) -> None:
-        """Keep the request's turn while the body is read as a whole, if that begins before the caller waits.
+    def release_unless_reading(self, slots: asyncio.Semaphore) -> None:
+        """Release the request's slot now, or leave that to `aread` if it is running.
 
-        The caller may be waiting for another request, as when it renews a token after a 401, or use a WebSocket.
+        An unread response must not keep its slot. Its caller may be waiting for another request, as when it renews a
+        token after a 401, or may use it as a WebSocket.
         """
-        if self._attempt is not None:
-            self._attempt.end_turn = end_turn
-            asyncio.get_running_loop().call_soon(self._end_turn_unless_reading)
-
-    def _end_turn_unless_reading(self) -> None:
-        if self._attempt is not None:
-            self._attempt.end_turn()
-            self._attempt.end_turn = lambda: None
+        if self._is_reading:
+            self._release_after_reading = slots
+        else:
+            slots.release()
 
     def read(self) -> bytes:
         attempt = self._take_attempt()
@@ -320,6 +319,7 @@ class _Response(httpx.Response):
         attempt = self._take_attempt()
         if attempt is None:
             return await super().aread()
+        self._is_reading = True
         try:
             await super().aread()
         except BaseException as error:
@@ -334,7 +334,9 @@ class _Response(httpx.Response):
         else:
             attempt.attempts.finish(self.status_code)
         finally:
-            attempt.end_turn()
+            self._is_reading = False
+            if self._release_after_reading is not None:
+                self._release_after_reading.release()
         return self.content
 
     def iter_raw(self, chunk_size: int | None = None) -> Iterator[bytes]:
@@ -369,7 +371,6 @@ class _Response(httpx.Response):
         """End the attempt, unless `read` has taken it. The duration of a stream is not the instance's latency."""
         attempt = self._take_attempt()
         if attempt is not None:
-            attempt.end_turn()
             attempt.attempts.finish(self.status_code)
 
     def _adopt(self, replacement: httpx.Response, error: BaseException) -> None:
