@@ -201,15 +201,21 @@ class FollowedSettings(Generic[T]):
         if not self._has_tried_defaults:
             # The model's constructor may block, or use the synchronous client.
             await run_validators(self._build_defaults)
+        self._require_open()
         if self._settings.has_value:
             self._watch.state.consequence = "The settings use their defaults."
         self._watches.start(self._watch.state, self._watch.follow)
         try:
             await self._load(timeout_s)
+            self._require_open()
             self._settings.require_value()
         except BaseException:
             await self.close()
             raise
+
+    def _require_open(self) -> None:
+        if self._updater.is_stopped:
+            raise RuntimeError(f"The client was closed while it loaded the {self._watch.state.subject}.")
 
     def _build_defaults(self) -> None:
         self._settings.update([])

@@ -1,12 +1,14 @@
 """Typed settings that follow keys and retain the last valid values."""
 
+import asyncio
 import json
 import logging
+import threading
 from dataclasses import dataclass, field
 
 import pytest
 
-from raftreg.client import Client
+from raftreg.client import AsyncClient, Client
 from raftreg.client.threads import application_threads
 from tests.e2e.cluster import request, wait_until
 
@@ -224,3 +226,27 @@ def test_settings_are_loaded_even_if_no_thread_can_start(registry, monkeypatch):
     registry.kv.put("task-limit/requests", "11")
     monkeypatch.setattr(application_threads, "start", refuse)
     assert 11 == registry.config("task-limit/", Limits).value.requests
+
+
+@pytest.mark.parametrize("slow_value", [10, 11], ids=["during the defaults", "during the first values"])
+async def test_config_raises_if_its_client_is_closed_meanwhile(node, slow_value):
+    @dataclass
+    class Slow:
+        requests: int = 10
+
+        def __post_init__(self):
+            if self.requests == slow_value:
+                is_validating.set()
+                is_closed.wait(20)
+
+    is_validating = threading.Event()
+    is_closed = threading.Event()
+    node.put("/v1/kv/closed-meanwhile/requests", 11)
+    async with AsyncClient(node.address, timeout=1) as registry:
+        loading = asyncio.create_task(registry.config("closed-meanwhile/", Slow))
+        await asyncio.to_thread(is_validating.wait, 20)
+        await registry.close()
+        is_closed.set()
+        with pytest.raises(RuntimeError, match="closed while it loaded the configuration"):
+            await loading
+        assert () == registry.health().watches
