@@ -43,11 +43,12 @@ log = logging.getLogger("raftreg.client")
 
 T = TypeVar("T")
 
-# How long a fork waits for a DNS lookup or file I/O, and the program's exit for the application's functions.
-_JOIN_S: Final = 1.0
+_JOIN_S: Final = 1.0  # how long a fork waits for a DNS lookup or file I/O
 # How long a fork waits for callbacks, validators and `ready`, which may import modules or connect to a database.
 _APPLICATION_JOIN_S: Final = 5.0
-_PAUSE_S: Final = 3.0  # how long it and the loop wait for each other; less than would cost a lock
+_EXIT_JOIN_S: Final = 1.0  # how long the program's exit waits for those
+# How long a fork and the loop wait for each other. A longer pause of the loop could lose a lock.
+_PAUSE_S: Final = 3.0
 
 
 class _BlockingCall(Generic[T]):
@@ -456,7 +457,7 @@ def _at_exit() -> None:
     if loop_thread is not None:
         loop_thread.close()
     # Before Python 3.14, ending a daemon thread inside an extension such as pydantic's aborts the process.
-    application_threads.join(_JOIN_S)
+    application_threads.join(_EXIT_JOIN_S)
 
 
 os.register_at_fork(before=_before_fork, after_in_parent=_after_in_parent, after_in_child=_after_in_child)

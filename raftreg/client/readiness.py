@@ -12,8 +12,8 @@ from raftreg.client.threads import DaemonExecutor, application_threads
 log = logging.getLogger("raftreg.client")
 
 # A stuck call is first abandoned after this many timeouts, which make up one TTL.
-_PATIENCE_TIMEOUTS: Final = 3
-_PATIENCE_MAX_S: Final = 300.0  # the longest that stuck calls delay the recovery from an outage
+_BACKOFF_TIMEOUTS: Final = 3
+_BACKOFF_MAX_S: Final = 300.0  # the longest that stuck calls delay the recovery from an outage
 
 ReadyFunction = Callable[[], bool | Awaitable[bool]]
 
@@ -49,7 +49,7 @@ class Readiness:
         self._thread_call: Future[bool | Awaitable[bool]] | None = None
         self._task: asyncio.Task[bool] | None = None
         self._called_at = 0.0  # when that call began, in the event loop's time
-        self._patience_s = _PATIENCE_TIMEOUTS * timeout_s
+        self._backoff_s = _BACKOFF_TIMEOUTS * timeout_s
         self.is_first_call_running = False
         self._has_result = False
 
@@ -95,19 +95,20 @@ class Readiness:
         """Return whether the last call has ended, or has been stuck for so long that another is worth trying."""
         now = asyncio.get_running_loop().time()
         if all(call is None or call.done() for call in (self._task, self._thread_call)):
-            self._patience_s = _PATIENCE_TIMEOUTS * self._timeout_s
-        elif now - self._called_at < self._patience_s:
+            self._backoff_s = _BACKOFF_TIMEOUTS * self._timeout_s
+        elif now - self._called_at < self._backoff_s:
             return False
         else:
             # Stuck calls cannot be ended, so they must add up only slowly.
-            self._patience_s = min(2 * self._patience_s, _PATIENCE_MAX_S)
+            self._backoff_s = min(2 * self._backoff_s, _BACKOFF_MAX_S)
         self._called_at = now
         return True
 
     async def _call(self, ready: ReadyFunction) -> bool:
         if inspect.iscoroutinefunction(ready):
             return bool(await ready())
-        self._thread_call = DaemonExecutor(application_threads).submit(_call_in_thread, ready)
+        executor = DaemonExecutor(application_threads, raises_at_task_limit=True)
+        self._thread_call = executor.submit(_call_in_thread, ready)
         result = await asyncio.wrap_future(self._thread_call)
         return bool(await result if inspect.isawaitable(result) else result)
 

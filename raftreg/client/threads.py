@@ -74,8 +74,11 @@ class ThreadGroup:
         self._joiners: WeakSet[threading.Thread] = WeakSet()
 
     def start(self, function: Callable[[], object], name: str) -> None:
+        """Call a function in a new thread. Raises RuntimeError if none can start."""
+
+        # Either thread may run first, so both add the new one. Adding it earlier would let `join` find it unstarted.
         def run() -> None:
-            self._threads.add(thread)  # The function may take a lock before `thread.start` has returned.
+            self._threads.add(thread)
             try:
                 function()
             finally:
@@ -151,11 +154,16 @@ class ThreadWaiter:
 
 
 class DaemonExecutor(ThreadPoolExecutor):
-    """Runs each call in a daemon thread. The base class, which asyncio requires, stops with the main thread."""
+    """Runs each call in a daemon thread. The base class, which asyncio requires, stops with the main thread.
 
-    def __init__(self, group: ThreadGroup) -> None:
+    If no thread can start, `submit` makes the call itself. That happens at the process's limit of tasks, and since
+    Python 3.12 in an exit handler. For a function that may block for long, set `raises_at_task_limit`.
+    """
+
+    def __init__(self, group: ThreadGroup, *, raises_at_task_limit: bool = False) -> None:
         super().__init__()
         self._group = group
+        self._raises_at_task_limit = raises_at_task_limit
 
     def submit(self, function: Callable[..., T], /, *arguments: Any, **named: Any) -> Future[T]:
         future: Future[T] = Future()
@@ -175,8 +183,8 @@ class DaemonExecutor(ThreadPoolExecutor):
         try:
             self._group.start(call, "raftreg client call")
         except RuntimeError as error:
-            is_at_task_limit = "can't start new thread" in str(error)
-            if is_at_task_limit and self._group is application_threads:
-                raise  # The application's function could block the event loop.
-            call()  # Since Python 3.12, no thread can start in an exit handler either.
+            is_at_task_limit = "can't start new thread" in str(error)  # It has no exception class.
+            if is_at_task_limit and self._raises_at_task_limit:
+                raise
+            call()
         return future

@@ -101,15 +101,20 @@ class ValidSettings(Generic[T]):
             if not name:
                 continue
             stored[entry.key] = entry.value
-            if fields := self._model.find(name):
-                for path, setting in self._convert(entry.key, entry.value, fields).items():
-                    if path in settings and setting.key != entry.key:
-                        continue  # This key is invalid, and its fallback is an old value of another one.
-                    if path in settings and settings[path].key != setting.key:
-                        unused[settings[path].key] = f"the key {setting.key!r} sets the same field"
-                    settings[path] = setting
-            else:
+            fields = self._model.find(name)
+            if not fields:
                 unused[entry.key] = "there is no such field"
+                continue
+            for path, setting in self._convert(entry.key, entry.value, fields).items():
+                # Two keys, such as `dry-run` and `dry_run`, may name one field. The later valid one is used.
+                earlier = settings.get(path)
+                is_from_this_key = setting.key == entry.key  # Otherwise this key is invalid.
+                if earlier is None:
+                    settings[path] = setting
+                elif is_from_this_key:
+                    settings[path] = setting
+                    if earlier.key != entry.key:
+                        unused[earlier.key] = f"the key {entry.key!r} sets the same field"
         if settings != previous or not self.has_value:
             self._apply(settings)
         self._report(unused, stored)

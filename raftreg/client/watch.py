@@ -234,10 +234,9 @@ async def run_blocking(function: Callable[..., T], *arguments: object) -> T:
 
 
 async def run_validators(function: Callable[..., T], *arguments: object) -> T:
-    """Like `run_blocking`, for the application's code, for which forks and the program's exit wait briefly."""
+    """Like `run_blocking`, for the application's code, for which forks and the program's exit wait briefly.
+
+    If no thread can start, it runs on the event loop, because the settings would otherwise keep their defaults.
+    """
     executor = DaemonExecutor(application_threads)
-    try:
-        call = asyncio.get_running_loop().run_in_executor(executor, function, *arguments)
-    except RuntimeError:  # At the limit of tasks, the settings would otherwise start with their defaults.
-        return function(*arguments)
-    return await call
+    return await asyncio.get_running_loop().run_in_executor(executor, function, *arguments)

@@ -1,5 +1,9 @@
 """The pause of the client during a fork holds up neither signal handlers, other forks nor the child."""
 
+import threading
+
+from raftreg.client.threads import ThreadGroup
+
 
 def test_the_client_needs_no_new_thread_after_a_fork(run):
     """At the limit of tasks, the child takes the last free one."""
@@ -98,3 +102,25 @@ def test_two_callbacks_that_fork_do_not_wait_for_each_other(run):
         print(statuses)
     """
     assert "[0, 0]" == run(program)
+
+
+def test_a_fork_waits_for_a_function_that_runs_before_its_thread_start_has_returned(monkeypatch):
+    def function():
+        is_running.set()
+        may_return.wait(20)
+
+    def start_and_join(thread):
+        start(thread)
+        is_running.wait(20)
+        have_ended.append(group.join(0))
+
+    is_running = threading.Event()
+    may_return = threading.Event()
+    have_ended = []
+    group = ThreadGroup()
+    start = threading.Thread.start
+    with monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", start_and_join)
+        group.start(function, "early")
+    may_return.set()
+    assert [False] == have_ended
