@@ -198,6 +198,7 @@ class FollowedSettings(Generic[T]):
 
     async def begin(self, timeout_s: float) -> None:
         """Start watching, and wait for the first values. Raises InvalidSettings if a required one is missing."""
+        self._updater.is_stopped = False  # Closed settings may begin again.
         if not self._has_tried_defaults:
             # The model's constructor may block, or use the synchronous client.
             await run_validators(self._build_defaults)

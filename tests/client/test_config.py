@@ -250,3 +250,12 @@ async def test_config_raises_if_its_client_is_closed_meanwhile(node, slow_value)
         with pytest.raises(RuntimeError, match="closed while it loaded the configuration"):
             await loading
         assert () == registry.health().watches
+
+
+async def test_closed_settings_can_begin_again(node):
+    async with AsyncClient(node.address) as registry:
+        limits = await registry.config("begun-again/", Limits)
+        await limits.close()
+        await registry.kv.put("begun-again/requests", "11")
+        await limits.begin(20)
+        assert 11 == limits.value.requests
