@@ -172,13 +172,23 @@ class GracefulShutdown:
     async def _end(self, registrations: Sequence[OwnInstance], number: int) -> None:
         """Deregister each instance on its own event loop, then pass the signal on to the server."""
         leaving = [asyncio.run_coroutine_threadsafe(one.leave(told=True), one.loop) for one in registrations]
-        for result in await asyncio.gather(*map(asyncio.wrap_future, leaving), return_exceptions=True):
-            if result is not None:
-                log.error("cannot deregister an instance, so it expires with its TTL", exc_info=result)
-        self._is_draining = False
-        if number in self._received_signals:
-            # `_on_signal` takes this for a repeated signal, and passes it to the server's handler.
-            os.kill(os.getpid(), number)
+        try:
+            for result in await asyncio.gather(*map(asyncio.wrap_future, leaving), return_exceptions=True):
+                if result is not None:
+                    log.error("cannot deregister an instance, so it expires with its TTL", exc_info=result)
+        finally:
+            # The block may end during the drain, and its event loop with it. The program must still get the signal.
+            self._is_draining = False
+            self._pass_on(number)
+
+    def _pass_on(self, number: int) -> None:
+        """Send the signal again, unless a second one was passed on already."""
+        if number not in self._received_signals:
+            return
+        if not self._previous_handlers:
+            self._received_signals.clear()  # The last block has ended, so `_on_signal` will not do this.
+        # `_on_signal` takes this for a repeated signal, and passes it to the server's handler.
+        os.kill(os.getpid(), number)
 
     def _restore_handlers(self) -> None:
         """Restore the previous handlers, except where ours has since been replaced.

@@ -3,12 +3,15 @@
 import asyncio
 import inspect
 import os
+import sys
 import threading
+import weakref
 from collections.abc import Callable
 from contextlib import ContextDecorator
 from contextvars import ContextVar
+from functools import partial
 from types import TracebackType
-from typing import Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from raftreg.client.blocks import LoopBlock
 from raftreg.client.locks import Lock, Turns, reentry_error
@@ -37,6 +40,23 @@ class _Block(NamedTuple):
 _enclosing: ContextVar[tuple[_Block, ...]] = ContextVar("raftreg: locks", default=())
 
 
+class _TrackedExit:
+    """A descriptor for `__exit__` that lets a lock notice the end of a `with` statement in which that method failed.
+
+    A signal that arrives during C code, such as a database query, may be handled at the first instruction of
+    `__exit__`. No `try` covers that place, so a handler that raises would leave the lock held and renewed forever.
+    A `with` statement looks up `__exit__` before it calls `__enter__`, and drops the result when it ends. So each
+    lookup returns a new object, and `__enter__` watches it with a weak reference.
+    """
+
+    def __get__(self, lock: "BlockingLock | None", owner: type) -> Callable[..., None]:
+        if lock is None:
+            return BlockingLock._exit  # `ExitStack` looks it up on the class.
+        exit_method = partial(lock._exit)
+        lock._latest_lookup.exit_method = weakref.ref(exit_method)
+        return exit_method
+
+
 class BlockingLock(ContextDecorator):
     """Holds a lock during a `with` block. Threads that share it take turns.
 
@@ -48,6 +68,8 @@ class BlockingLock(ContextDecorator):
         self._new_lock = new_lock
         self._block: _Block | None = None
         self._turns: dict[int, Turns] = {}  # by process ID, so that a forked child starts afresh
+        self._latest_lookup = threading.local()  # passes the result of `_TrackedExit` to `__enter__`
+        self._exit_reference: object = None  # A weak reference calls back only while it exists.
 
     def __call__(self, function: Function) -> Function:
         """Decorate a function, so that each call holds the lock."""
@@ -55,6 +77,7 @@ class BlockingLock(ContextDecorator):
         return super().__call__(function)
 
     def __enter__(self) -> Lock:
+        exit_method = self._take_exit_method()
         lock = self._new_lock()
         if self._is_caller_inside():
             raise reentry_error(lock.key)
@@ -63,6 +86,9 @@ class BlockingLock(ContextDecorator):
         try:
             block.on_loop.enter()
             self._block = block
+            if exit_method is not None:
+                on_drop = partial(self._leave_after_statement, block, id(sys._getframe(1)))
+                self._exit_reference = weakref.ref(exit_method, on_drop)
             # Ended blocks are dropped here and not on exit. The garbage collector may run the exit in the middle of
             # another `ContextVar.set`, and a nested call crashes Python 3.11.
             still_open = [other for other in _enclosing.get() if other.on_loop.is_open]
@@ -72,7 +98,7 @@ class BlockingLock(ContextDecorator):
             raise
         return lock
 
-    def __exit__(
+    def _exit(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         block = self._block
@@ -84,9 +110,25 @@ class BlockingLock(ContextDecorator):
             self._leave(block, interruption)
             raise
 
+    if TYPE_CHECKING:
+        __exit__ = _exit
+    else:
+        __exit__ = _TrackedExit()
+
+    def _take_exit_method(self) -> object:
+        """Return what this thread's `with` statement has looked up, or None if `__enter__` is called directly."""
+        reference = vars(self._latest_lookup).pop("exit_method", None)
+        return None if reference is None else reference()
+
+    def _leave_after_statement(self, block: _Block, statement_frame_id: int, _reference: object) -> None:
+        # In any other frame, the garbage collector is about to close a generator, whose cleanup still needs the lock.
+        if id(sys._getframe().f_back) == statement_frame_id:
+            self._leave(block, InterruptedError())
+
     def _leave(self, block: _Block, error: BaseException | None) -> None:
         """End the block. `LoopBlock` explains why this is repeated after an exception."""
         if self._block is block:
+            self._exit_reference = None
             self._block = None  # before the release, which admits the next thread
         block.on_loop.leave(error)
 

@@ -14,7 +14,6 @@ import anyio
 import pytest
 
 from raftreg.client import AsyncClient, Client, LockLost, Put
-from raftreg.client.sync_locks import BlockingLock
 
 
 class Interrupted(BaseException):
@@ -33,9 +32,9 @@ class Interrupter:
     def __call__(self, frame, event, argument):
         if event not in ("call", "c_return") or not frame.f_globals["__name__"].startswith("raftreg."):
             return
-        # No context manager in Python can guard the start of its own `__exit__`. A generator's resumption
-        # is reported as a call too, but there a profiler's exception skips handlers that a signal's would reach.
-        if event == "call" and (frame.f_code is BlockingLock.__exit__.__code__ or _is_generator(frame)):
+        # A generator's resumption is reported as a call too, but there a profiler's exception skips handlers that
+        # a signal's would reach.
+        if event == "call" and _is_generator(frame):
             return
         self.remaining -= 1
         if self.remaining == 0:
@@ -404,3 +403,69 @@ async def test_a_blocked_event_loop_is_not_reported_as_a_network_failure(node, m
         with pytest.raises(LockLost):
             await work(registry)
     assert "its event loop was blocked" in caplog.text
+
+
+def test_a_signal_that_is_handled_as_the_block_ends_releases_the_lock(run, tmp_path):
+    """Like Celery's soft time limit during a query that then fails."""
+    program = f"""
+        import sqlite3
+
+        def interrupt(number, frame):
+            raise TimeoutError
+
+        databases = [sqlite3.connect("{tmp_path}/db", timeout=1) for _ in range(2)]
+        databases[0].execute("begin exclusive")
+        signal.signal(signal.SIGALRM, interrupt)
+        registry = Client()
+        try:
+            with registry.lock(KEY):
+                signal.setitimer(signal.ITIMER_REAL, 0.1)
+                databases[1].execute("begin exclusive")
+        except TimeoutError:
+            print(registry.kv.get(KEY))
+    """
+    assert "None" == run(program)
+
+
+def test_an_abandoned_generator_holds_a_shared_lock_during_its_cleanup(registry):
+    def rows():
+        with shared as lock:
+            try:
+                yield
+            finally:
+                was_held.append(lock.held)
+
+    was_held = []
+    shared = registry.lock("interrupted/generator")
+    cycle = [rows()]
+    cycle.append(cycle)
+    next(cycle[0])
+    del cycle
+    gc.collect()
+    assert [True] == was_held
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_block_that_ends_during_its_drain_neither_loses_nor_repeats_the_signal(run, is_async):
+    program = f"""
+        async def async_job():
+            async with AsyncClient() as registry, registry.registered("brief", port=port, drain=0.5) as me:
+                os.kill(os.getpid(), signal.SIGTERM)
+                await asyncio.to_thread(wait_for, lambda: not me.registered)
+                print(len(handled), end=" ")
+
+        def job():
+            with Client() as registry, registry.registered("brief", port=port, drain=0.5) as me:
+                os.kill(os.getpid(), signal.SIGTERM)
+                wait_for(lambda: not me.registered)
+                print(len(handled), end=" ")
+
+        handled = []
+        signal.signal(signal.SIGTERM, lambda *arguments: handled.append(True))
+        listener = socket.create_server(("127.0.0.1", 0))
+        port = listener.getsockname()[1]
+        for count in (1, 2):
+            {"asyncio.run(async_job())" if is_async else "job()"}
+            wait_for(lambda: len(handled) == count)
+    """
+    assert "0 1" == run(program)
