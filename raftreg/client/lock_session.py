@@ -140,6 +140,7 @@ class LockSession:
             async with asyncio.timeout(WATCH_TIMEOUT_S):
                 reply = await self._requests.watch(request, index, WATCH_S)
         except TimeoutError:
+            self._requests.drop_idle_connections()
             raise Unavailable(request.what, WATCH_TIMEOUT_S, tuple(request.tries.values())) from None
         if not self.is_valid:
             return

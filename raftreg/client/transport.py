@@ -177,7 +177,11 @@ class Requests(Sender[ProgramAttempt]):
         self, asked: RegistryRequest, timeout_s: float, hedge_s: float = HEDGE_S, *, once: bool = False
     ) -> Reply:
         self.require_loop()
-        return await super().send(asked, timeout_s, hedge_s, once=once)
+        try:
+            return await super().send(asked, timeout_s, hedge_s, once=once)
+        except (Unavailable, Unknown):
+            self.drop_idle_connections()
+            raise
 
     async def watch(self, asked: RegistryRequest, index: int, wait_s: float = WAIT_S) -> Reply:
         """Run a blocking query on `index`, for up to `wait_s`. Retries indefinitely while no node responds.
@@ -246,6 +250,19 @@ class Requests(Sender[ProgramAttempt]):
 
     async def _pause(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
+
+    def drop_idle_connections(self) -> None:
+        """Close the pool's unused connections after a timeout.
+
+        A proxy or firewall may have forgotten them all, and each would then use up the whole time of one retry.
+        """
+        if self._session is None:
+            return
+        # aiohttp has no public API for this. Its pool skips closed connections.
+        idle_by_host = getattr(self._session.connector, "_conns", {})
+        for idle in idle_by_host.values():
+            for protocol, _idle_since in idle:
+                protocol.close()
 
     def _timeout_error(self, request: RegistryRequest, timeout_s: float) -> Exception:
         """Return Unknown for a write that may have happened, else Unavailable."""

@@ -4,6 +4,8 @@ import asyncio
 import pickle
 import ssl
 import time
+from contextlib import suppress
+from functools import partial
 
 import pytest
 
@@ -147,3 +149,24 @@ def test_errors_are_immutable_and_picklable():
     error.__traceback__ = None
     error.add_note("a note")
     assert repr(error) == "Conflict(key='a', cas=3)"
+
+
+async def test_a_timeout_closes_the_idle_connections_that_a_firewall_may_have_forgotten():
+    async def serve(reader, writer):
+        writers.append(writer)
+        with suppress(asyncio.IncompleteReadError, ConnectionError):
+            while await reader.readuntil(b"\r\n\r\n"):
+                if writer not in forgotten:
+                    writer.write(b"HTTP/1.1 200 OK\r\nX-Consul-Index: 1\r\nContent-Length: 0\r\n\r\n")
+        writer.close()
+
+    writers = []
+    forgotten = []
+    server = await asyncio.start_server(serve, "127.0.0.1", 0)
+    async with server, AsyncClient(f"127.0.0.1:{server.sockets[0].getsockname()[1]}") as registry:
+        send = partial(registry._requests.send, RegistryRequest("GET", "/v1/kv/a"))
+        await asyncio.gather(*(send(10) for _ in range(5)))
+        forgotten += writers
+        with pytest.raises(Unavailable):
+            await send(0.1)
+        assert 200 == (await send(10)).status
