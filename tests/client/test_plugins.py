@@ -374,3 +374,10 @@ async def test_a_grpc_channel_avoids_a_preferred_instance_that_is_down(node, por
             assert b"remote" == await greet(b"", timeout=5)
     finally:
         await server.stop(None)
+
+
+async def test_a_cancelled_lifespan_says_that_its_registration_has_ended(port, caplog):
+    with pytest.raises(asyncio.CancelledError):
+        async with plugins.starlette.registered("cancelled-lifespan", port=port)(None):
+            raise asyncio.CancelledError
+    assert "no longer registers cancelled-lifespan" in caplog.text

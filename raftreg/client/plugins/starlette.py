@@ -1,5 +1,7 @@
 """For Starlette and FastAPI: `FastAPI(lifespan=plugins.starlette.registered("order", port=8080, inner=lifespan))`."""
 
+import asyncio
+import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from typing import Any, Unpack
@@ -9,6 +11,8 @@ from raftreg.client.plugins.instance_ids import declare
 from raftreg.client.plugins.workers import Options, registered_worker
 
 __all__ = ["registered"]
+
+log = logging.getLogger("raftreg.client")
 
 Lifespan = Callable[[Any], AbstractAsyncContextManager[Any]]
 
@@ -30,6 +34,14 @@ def registered(
             inner(app) if inner is not None else nullcontext() as state,
             registered_worker(registry, service, port, options),
         ):
-            yield state
+            try:
+                yield state
+            except asyncio.CancelledError:
+                log.error(
+                    "The lifespan was cancelled, so this worker no longer registers %s. If the server keeps "
+                    "running, restart it. The cause may be a lost lock, or an error in the lifespan's task group.",
+                    service,
+                )
+                raise
 
     return lifespan
