@@ -270,7 +270,11 @@ def least_latency(instances: Sequence[ServiceInstance], calls: Calls) -> Service
     """Choose the better of two random instances, by recent latency and calls in progress (peak EWMA)."""
     first = random(instances, calls)
     others = [one for one in instances if one is not first]
-    return min(first, random(others, calls), key=calls.load) if others else first
+    second = random(others, calls) if others else first
+    # If most instances fail, some ejected ones remain candidates. Failing fast must not win them more than their share.
+    if calls.is_ejected(second) and not calls.is_ejected(first):
+        return first
+    return min(first, second, key=calls.load)
 
 
 def consistent_hash(key: object) -> Picker:

@@ -175,3 +175,14 @@ def test_an_outage_does_not_lengthen_the_ejection_of_a_rarely_called_instance(ca
             fail(calls, one, 1)
         calls.clock.time += 31
     assert ONES == list(calls.usable(ONES))
+
+
+def test_least_latency_does_not_prefer_an_ejected_instance_to_a_slow_one(calls):
+    slow, *failing = ONES[:3]
+    began = calls.begin(slow)
+    calls.clock.time += 2
+    calls.end(slow, began, succeeded=True)
+    for one in failing:
+        fail(calls, one, 5)
+    chosen = Counter(least_latency(calls.usable(ONES[:3]), calls) for _ in range(1000))
+    assert chosen[slow] > 450, "as many as round robin would give it"
