@@ -2,6 +2,7 @@
 
 import copy
 import dataclasses
+import functools
 import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cached_property
@@ -19,6 +20,7 @@ from raftreg.client.settings_values import (
     type_name,
     untyped,
     without_alias,
+    without_metadata,
 )
 
 T = TypeVar("T")
@@ -58,6 +60,7 @@ class SettingsModel(Generic[T]):
 
     def __init__(self, model: Callable[..., T], outer: tuple[object, ...] = ()) -> None:
         """Raises TypeError if `model` is not supported. `outer` lists the models that contain this one."""
+        model = without_metadata(model)
         self._type_arguments = _type_arguments(model, {})
         generic: Any = get_origin(model)
         if _is_record(generic):  # as in `Flag[int]`
@@ -374,6 +377,8 @@ def _unsupported(reason: str) -> TypeError:
 
 def _hints(model: Any) -> dict[str, Any]:
     """Return the annotations of the constructor's arguments."""
+    if isinstance(model, functools.partial):
+        return _hints(model.func)
     has_own_constructor = isinstance(model, type) and not _is_record(model) and not issubclass(model, tuple)
     try:
         return get_type_hints(model.__init__ if has_own_constructor else model, include_extras=True)

@@ -4,6 +4,7 @@ No error of this module contains the value, which may be a secret.
 """
 
 import contextlib
+import functools
 import ipaddress
 import json
 import re
@@ -157,7 +158,7 @@ def _convert(value: Any, members: list[Any]) -> Any:
     """Convert a text or a part of a JSON value to the first of these types that accepts it."""
     if str in members and isinstance(value, str) and re.fullmatch(r"0\d+", value):
         return value  # As a number, a postal code or an account ID would lose its leading zeros.
-    for member in members:
+    for member in _best_model_first(value, members):
         if member is types.NoneType:
             if value is None or value in _NONE:
                 return None
@@ -171,6 +172,35 @@ def _convert(value: Any, members: list[Any]) -> Any:
             with contextlib.suppress(ValueError, msgspec.ValidationError):
                 return _convert_reading(reading, member)
     raise ValueError(f"expected {' or '.join(map(type_name, members))}")
+
+
+def _best_model_first(value: Any, members: list[Any]) -> list[Any]:
+    """Order the models of a union by how many keys of a JSON object each would silently ignore."""
+    if len(members) == 1:
+        return members
+    given = untyped(value.encode(errors="replace")) if isinstance(value, str) else value
+    if not isinstance(given, dict):
+        return members
+    models = [member for member in members if _json_keys(member)]
+    by_fit = iter(sorted(models, key=lambda model: len(given.keys() - _json_keys(model))))
+    # All other members keep their places.
+    return [next(by_fit) if member in models else member for member in members]
+
+
+def _json_keys(hint: Any) -> frozenset[str]:
+    """Return the keys that a model reads from a JSON object. Other types have none."""
+    plain = without_metadata(hint)
+    kind = get_origin(plain) or plain
+    return _json_keys_of_class(kind) if isinstance(kind, type) else frozenset()
+
+
+@functools.lru_cache(maxsize=256)  # Inspecting a class is too slow to repeat for each item of a list.
+def _json_keys_of_class(kind: type) -> frozenset[str]:
+    pydantic_fields = getattr(kind, "__pydantic_fields__", None)
+    if pydantic_fields is not None:
+        return frozenset(field.alias or name for name, field in pydantic_fields.items())
+    fields = getattr(msgspec.inspect.type_info(kind), "fields", ())
+    return frozenset(field.encode_name for field in fields)
 
 
 def _convert_reading(value: Any, hint: Any) -> Any:
@@ -196,8 +226,8 @@ def _convert_reading(value: Any, hint: Any) -> Any:
 
 
 def _convert_item(item: Any, members: list[Any]) -> Any:
-    """Convert an item of a JSON value. JSON has its own numbers and `null`, so a string stays a string if it may."""
-    if isinstance(item, str) and str in members:
+    """Convert an item of a JSON value. JSON has its own numbers and `null`, so an item keeps its type if it may."""
+    if type(item) in members:
         return item
     return _convert(item, members)
 

@@ -2,6 +2,7 @@
 
 import dataclasses
 import enum
+import functools
 import re
 import socket
 import sys
@@ -602,3 +603,36 @@ def test_a_generic_pydantic_dataclass_is_rejected():
 
     with pytest.raises(TypeError, match="Use a `BaseModel`"):
         ValidSettings("", Flag[bool])
+
+
+@pytest.mark.parametrize(
+    ("hint", "stored", "expected"),
+    [
+        (dict[str, str | bool | int], '{"size": 1, "debug": true}', {"size": 1, "debug": True}),
+        (list[float | int], "[9007199254740993, 0.5]", [9007199254740993, 0.5]),
+    ],
+)
+def test_a_json_item_keeps_its_type_if_the_union_has_it(hint, stored, expected):
+    model = dataclasses.make_dataclass("Model", [("value", hint)])
+    assert repr(expected) == repr(load(model, {"value": stored}).value.value)
+
+
+def test_a_union_of_models_takes_the_one_that_ignores_the_fewest_keys(define):
+    plain = define(("host", str))
+    secure = define(("host", str), ("ca_file", str, ""))
+    fields = [("one", plain | secure | None), ("many", list[plain | secure])]
+    keys = {
+        "one": '{"host": "a", "ca_file": "ca"}',
+        "many": '[{"host": "b"}, {"host": "c", "ca_file": "ca"}]',
+    }
+    value = load(dataclasses.make_dataclass("Outer", fields), keys).value
+    assert secure(host="a", ca_file="ca") == value.one
+    assert [plain(host="b"), secure(host="c", ca_file="ca")] == value.many
+
+
+@pytest.mark.parametrize(
+    "wrap", [lambda model: functools.partial(model, region="eu"), lambda model: Annotated[model, "doc"]]
+)
+def test_a_wrapped_model_keeps_its_types(define, wrap):
+    model = define(("debug", bool, True), ("region", str, "eu"))
+    assert model(debug=False, region="eu") == load(wrap(model), {"debug": "false"}).value
