@@ -170,6 +170,8 @@ class CachedWatch:
 
     def _is_decided(self, confirmed_at: float) -> bool:
         """Return whether a node has rejected the query, or confirmed the data since `confirmed_at`."""
+        if not self.is_running:
+            return True  # The client was closed, so no response will come.
         is_rejected = not isinstance(self.state.failure, Unavailable | None)
         return is_rejected or (self.has_data and self.state.confirmed_at != confirmed_at)
 

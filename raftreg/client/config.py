@@ -228,6 +228,7 @@ class FollowedSettings(Generic[T]):
         try:
             await self._watch.load_current(timeout_s, is_usable=lambda: self._settings.has_value)
         except RaftregError as error:
+            self._require_open()
             if not self._settings.has_value:
                 raise
             state.fail(error)

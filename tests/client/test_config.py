@@ -3,13 +3,15 @@
 import asyncio
 import json
 import logging
+import socket
 import threading
 from dataclasses import dataclass, field
 
 import pytest
 
-from raftreg.client import AsyncClient, Client
+from raftreg.client import AsyncClient, Client, Unavailable
 from raftreg.client.threads import application_threads
+from tests.asynchronous import until
 from tests.e2e.cluster import request, wait_until
 
 pytestmark = pytest.mark.quick
@@ -259,3 +261,16 @@ async def test_closed_settings_can_begin_again(node):
         await registry.kv.put("begun-again/requests", "11")
         await limits.begin(20)
         assert 11 == limits.value.requests
+
+
+async def test_close_ends_calls_that_wait_for_their_first_response():
+    @dataclass
+    class Required:
+        size: int
+
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        registry = AsyncClient(f"127.0.0.1:{silent.getsockname()[1]}", timeout=None)
+        calls = asyncio.gather(registry.config("a/", Required), registry.lookup("a"), return_exceptions=True)
+        await until(lambda: len(registry.health().watches) == 2)
+        await registry.close()
+        assert [RuntimeError, Unavailable] == [type(error) for error in await asyncio.wait_for(calls, 20)]
