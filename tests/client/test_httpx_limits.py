@@ -1,6 +1,7 @@
 """The asynchronous httpx transport bounds its requests, and loses no connections to slow or cancelled ones."""
 
 import asyncio
+import pickle
 from contextlib import ExitStack
 
 import httpx
@@ -95,3 +96,13 @@ async def test_a_cancellation_does_not_interrupt_the_closing_of_an_httpx_respons
             task.cancel()
             await asyncio.wait_for(closed.wait(), 10)
             assert task.cancelled()
+
+
+async def test_a_response_can_be_pickled_after_requests_have_waited_for_a_slot(service, node):
+    service.add(echoes)
+    async with AsyncClient(node.address) as registry:
+        limits = httpx.Limits(max_connections=1)
+        transport = plugins.httpx.AsyncServiceTransport(registry, service.name, limits=limits)
+        async with httpx.AsyncClient(transport=transport, base_url=f"http://{service.name}") as http:
+            responses = await asyncio.gather(*(http.get("/", timeout=20) for _ in range(20)))
+    assert {"GET /"} == {pickle.loads(pickle.dumps(response)).text for response in responses}

@@ -337,6 +337,7 @@ class _Response(httpx.Response):
             self._is_reading = False
             if self._release_after_reading is not None:
                 self._release_after_reading.release()
+                self._release_after_reading = None  # A semaphore would keep the response from being pickled.
         return self.content
 
     def iter_raw(self, chunk_size: int | None = None) -> Iterator[bytes]:
