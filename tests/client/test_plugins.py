@@ -203,15 +203,17 @@ def test_four_workers_of_gunicorn_are_one_instance(registry, port, tmp_path, pre
 
 
 @pytest.mark.parametrize(
-    ("command", "code"),
+    ("command", "processes", "code"),
     [
-        ("shop.py", -signal.SIGTERM),
-        ("-m gunicorn -k gevent -w2 --graceful-timeout 60 -b127.0.0.1:{port} shop:app", 0),
+        ("shop.py", 1, -signal.SIGTERM),
+        ("-m gunicorn -k gevent -w2 --graceful-timeout 60 -b127.0.0.1:{port} shop:app", 2, 0),
     ],
 )
-def test_a_wsgi_server_deregisters_at_sigterm_and_exits(registry, port, tmp_path, command, code):
+def test_a_wsgi_server_deregisters_at_sigterm_and_exits(registry, port, tmp_path, command, processes, code):
     """wsgiref has no handler for SIGTERM. Under gevent, a handler runs in any greenlet."""
     main = f"""
+import os
+open(f"loaded-{{os.getpid()}}", "w").close()
 if __name__ == "__main__":
     from wsgiref.simple_server import make_server
     make_server("127.0.0.1", {port}, app).serve_forever()
@@ -221,6 +223,8 @@ if __name__ == "__main__":
     server = subprocess.Popen([sys.executable, *command.format(port=port).split()], env=environ, cwd=tmp_path)
     try:
         wait_until("the registration", lambda: bool(registry.lookup("gunicorn")), 30)
+        # A gevent worker that is still starting would miss the signal.
+        wait_until("all workers", lambda: len(list(tmp_path.glob("loaded-*"))) == processes, 30)
     finally:
         server.send_signal(signal.SIGTERM)
     assert code == server.wait(30)
