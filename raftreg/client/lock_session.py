@@ -136,11 +136,12 @@ class LockSession:
         # After a failure, the next read does not block, so that it fails over to the other nodes.
         self._index = 0
         request = RegistryRequest("GET", f"/v1/kv/{self._key}", accept=(200, 404))
+        began_in_loop_time = asyncio.get_running_loop().time()
         try:
             async with asyncio.timeout(WATCH_TIMEOUT_S):
                 reply = await self._requests.watch(request, index, WATCH_S)
         except TimeoutError:
-            self._requests.drop_idle_connections()
+            self._requests.drop_idle_connections(began_in_loop_time)
             raise Unavailable(request.what, WATCH_TIMEOUT_S, tuple(request.tries.values())) from None
         if not self.is_valid:
             return

@@ -177,10 +177,11 @@ class Requests(Sender[ProgramAttempt]):
         self, asked: RegistryRequest, timeout_s: float, hedge_s: float = HEDGE_S, *, once: bool = False
     ) -> Reply:
         self.require_loop()
+        began = asyncio.get_running_loop().time()
         try:
             return await super().send(asked, timeout_s, hedge_s, once=once)
         except (Unavailable, Unknown):
-            self.drop_idle_connections()
+            self.drop_idle_connections(began)
             raise
 
     async def watch(self, asked: RegistryRequest, index: int, wait_s: float = WAIT_S) -> Reply:
@@ -251,18 +252,21 @@ class Requests(Sender[ProgramAttempt]):
     async def _pause(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
-    def drop_idle_connections(self) -> None:
-        """Close the pool's unused connections after a timeout.
+    def drop_idle_connections(self, request_began: float) -> None:
+        """After a timeout, close the connections that were last used before `request_began`, in the loop's time.
 
         A proxy or firewall may have forgotten them all, and each would then use up the whole time of one retry.
+        Those that have worked meanwhile stay, or many timeouts at once would cause a storm of TLS handshakes.
         """
         if self._session is None:
             return
         # aiohttp has no public API for this. Its pool skips closed connections.
         idle_by_host = getattr(self._session.connector, "_conns", {})
         for idle in idle_by_host.values():
-            for protocol, _idle_since in idle:
-                protocol.close()
+            for protocol, idle_since in idle:
+                if idle_since < request_began and protocol.is_connected():
+                    # `close` would wait 30 s for the peer to end TLS, and closing the client would wait for that.
+                    protocol.abort()
 
     def _timeout_error(self, request: RegistryRequest, timeout_s: float) -> Exception:
         """Return Unknown for a write that may have happened, else Unavailable."""

@@ -4,8 +4,7 @@ import asyncio
 import pickle
 import ssl
 import time
-from contextlib import suppress
-from functools import partial
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 
@@ -151,22 +150,58 @@ def test_errors_are_immutable_and_picklable():
     assert repr(error) == "Conflict(key='a', cas=3)"
 
 
-async def test_a_timeout_closes_the_idle_connections_that_a_firewall_may_have_forgotten():
+@asynccontextmanager
+async def client_of_https_server(folder):
+    """Yield a function that sends a GET, the client, and the server's connections. `/silent` gets no response."""
+
     async def serve(reader, writer):
-        writers.append(writer)
-        with suppress(asyncio.IncompleteReadError, ConnectionError):
-            while await reader.readuntil(b"\r\n\r\n"):
-                if writer not in forgotten:
+        connections.append(writer.transport._ssl_protocol._transport)  # the TCP connection below TLS
+        with suppress(asyncio.IncompleteReadError, OSError):
+            while request := await reader.readuntil(b"\r\n\r\n"):
+                if b"/silent" not in request:
                     writer.write(b"HTTP/1.1 200 OK\r\nX-Consul-Index: 1\r\nContent-Length: 0\r\n\r\n")
         writer.close()
 
-    writers = []
-    forgotten = []
-    server = await asyncio.start_server(serve, "127.0.0.1", 0)
-    async with server, AsyncClient(f"127.0.0.1:{server.sockets[0].getsockname()[1]}") as registry:
-        send = partial(registry._requests.send, RegistryRequest("GET", "/v1/kv/a"))
-        await asyncio.gather(*(send(10) for _ in range(5)))
-        forgotten += writers
+    def get(path, timeout_s=10):
+        return registry._requests.send(RegistryRequest("GET", path), timeout_s)
+
+    connections = []
+    authority = Authority(folder)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*authority.issue("node"))
+    async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=context) as server:
+        address = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        try:
+            async with AsyncClient(address, ca_file=authority.files.certificate) as registry:
+                yield get, registry, connections
+        finally:
+            for connection in connections:
+                connection.abort()
+
+
+async def test_a_timeout_closes_the_idle_connections_that_a_firewall_may_have_forgotten(tmp_path):
+    async with client_of_https_server(tmp_path) as (get, _registry, connections):
+        await asyncio.gather(*(get("/") for _ in range(5)))
+        for connection in connections:
+            connection.pause_reading()
         with pytest.raises(Unavailable):
-            await send(0.1)
-        assert 200 == (await send(10)).status
+            await get("/", 0.1)
+        assert 200 == (await get("/")).status
+
+
+async def test_closing_does_not_wait_for_a_silent_node_to_end_tls(tmp_path):
+    async with client_of_https_server(tmp_path) as (get, registry, connections):
+        await asyncio.gather(*(get("/") for _ in range(5)))
+        for connection in connections:
+            connection.pause_reading()
+        with pytest.raises(Unavailable):
+            await get("/", 0.1)
+        assert await asyncio.wait_for(registry.close(), 10) is None
+
+
+async def test_a_timeout_leaves_a_connection_open_that_has_worked_meanwhile(tmp_path):
+    async with client_of_https_server(tmp_path) as (get, _registry, connections):
+        await asyncio.gather(get("/"), get("/"))
+        await asyncio.gather(get("/silent", 1), get("/"), return_exceptions=True)
+        await get("/")
+        assert 2 == len(connections)
