@@ -158,7 +158,7 @@ def _convert(value: Any, members: list[Any]) -> Any:
     """Convert a text or a part of a JSON value to the first of these types that accepts it."""
     if str in members and isinstance(value, str) and re.fullmatch(r"0\d+", value):
         return value  # As a number, a postal code or an account ID would lose its leading zeros.
-    for member in _best_model_first(value, members):
+    for member in _without_worse_models(value, members):
         if member is types.NoneType:
             if value is None or value in _NONE:
                 return None
@@ -174,33 +174,41 @@ def _convert(value: Any, members: list[Any]) -> Any:
     raise ValueError(f"expected {' or '.join(map(type_name, members))}")
 
 
-def _best_model_first(value: Any, members: list[Any]) -> list[Any]:
-    """Order the models of a union by how many keys of a JSON object each would silently ignore."""
+def _without_worse_models(value: Any, members: list[Any]) -> list[Any]:
+    """Keep only the models of a union that ignore the fewest keys of a JSON object.
+
+    Falling back to another would turn an invalid value into a valid one without its keys.
+    """
     if len(members) == 1:
         return members
     given = untyped(value.encode(errors="replace")) if isinstance(value, str) else value
     if not isinstance(given, dict):
         return members
-    models = [member for member in members if _json_keys(member)]
-    by_fit = iter(sorted(models, key=lambda model: len(given.keys() - _json_keys(model))))
-    # All other members keep their places.
-    return [next(by_fit) if member in models else member for member in members]
+    models = [(member, keys) for member in members if (keys := _json_keys(member)) is not None]
+    fewest_ignored = min((len(given.keys() - keys) for _, keys in models), default=0)
+    worse = [model for model, keys in models if len(given.keys() - keys) > fewest_ignored]
+    return [member for member in members if member not in worse]
 
 
-def _json_keys(hint: Any) -> frozenset[str]:
-    """Return the keys that a model reads from a JSON object. Other types have none."""
+def _json_keys(hint: Any) -> frozenset[str] | None:
+    """Return the keys that a model reads from a JSON object, or None for any other type."""
     plain = without_metadata(hint)
     kind = get_origin(plain) or plain
-    return _json_keys_of_class(kind) if isinstance(kind, type) else frozenset()
+    return _json_keys_of_class(kind) if isinstance(kind, type) else None
 
 
 @functools.lru_cache(maxsize=256)  # Inspecting a class is too slow to repeat for each item of a list.
-def _json_keys_of_class(kind: type) -> frozenset[str]:
+def _json_keys_of_class(kind: type) -> frozenset[str] | None:
     pydantic_fields = getattr(kind, "__pydantic_fields__", None)
     if pydantic_fields is not None:
-        return frozenset(field.alias or name for name, field in pydantic_fields.items())
-    fields = getattr(msgspec.inspect.type_info(kind), "fields", ())
-    return frozenset(field.encode_name for field in fields)
+        names = list(pydantic_fields)
+        for field in pydantic_fields.values():
+            names += getattr(field.validation_alias, "choices", [field.validation_alias])
+        return frozenset(name for name in names if isinstance(name, str))
+    if issubclass(kind, Enum):
+        return None  # msgspec cannot inspect all enums.
+    fields = getattr(msgspec.inspect.type_info(kind), "fields", None)
+    return None if fields is None else frozenset(field.encode_name for field in fields)
 
 
 def _convert_reading(value: Any, hint: Any) -> Any:

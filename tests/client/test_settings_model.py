@@ -636,3 +636,21 @@ def test_a_union_of_models_takes_the_one_that_ignores_the_fewest_keys(define):
 def test_a_wrapped_model_keeps_its_types(define, wrap):
     model = define(("debug", bool, True), ("region", str, "eu"))
     assert model(debug=False, region="eu") == load(wrap(model), {"debug": "false"}).value
+
+
+def test_an_invalid_value_does_not_fall_back_to_a_model_without_its_keys(define):
+    local = define(("path", str, "data"))
+    remote = define(("bucket", str), ("port", int, 443))
+    model = dataclasses.make_dataclass("Outer", [("storage", define() | local | remote)])
+    settings = load(model, {"storage": '{"bucket": "a"}'})
+    settings.update(entries({"storage": '{"bucket": "b", "port": "44x"}'}))
+    assert remote(bucket="a") == settings.value.storage
+    assert ["app/storage"] == list(settings.rejected)
+
+
+@pytest.mark.parametrize("alias", ["sz", pydantic.AliasChoices("bytes", "sz")])
+def test_a_union_knows_the_aliases_of_its_pydantic_models(alias):
+    other = pydantic.create_model("Other", name=(str, ""))
+    sized = pydantic.create_model("Sized", size=(int, pydantic.Field(0, validation_alias=alias)))
+    model = dataclasses.make_dataclass("Outer", [("value", Share | other | sized)])
+    assert 2 == load(model, {"value": '{"sz": 2}'}).value.value.size
