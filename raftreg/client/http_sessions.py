@@ -9,7 +9,7 @@ from contextvars import ContextVar
 from functools import partial
 from http.cookies import BaseCookie
 from typing import Any, Final, Literal, NamedTuple, cast
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 import aiohttp
 from aiohttp import ClientHandlerType, ClientRequest, ClientResponse
@@ -33,9 +33,10 @@ _PLACEHOLDER_HOST: Final = "instance"  # a service's name need not be a valid ho
 _SMALL_BODY_MAX: Final = 1 << 20
 _CONNECT_S: Final = 1.0
 _CONNECT_SHARE: Final = 0.25  # of a caller's total timeout, which then suffices for four attempts
-_TIMEOUT: Final = aiohttp.ClientTimeout(
-    total=300.0, sock_connect=_CONNECT_S
-)  # the total is aiohttp's default
+_TOTAL_S: Final = 300.0  # aiohttp's default
+_TIMEOUT: Final = aiohttp.ClientTimeout(total=_TOTAL_S, sock_connect=_CONNECT_S)
+# `sock_connect` includes the TLS handshake. Those of a burst share one event loop, and would all time out together.
+_TLS_TIMEOUT: Final = aiohttp.ClientTimeout(total=_TOTAL_S, sock_connect=5.0)
 _RECENT_SESSIONS_MAX: Final = 256
 _INSTANCE_CONNECTIONS_MAX: Final = 100  # aiohttp's default for a whole pool
 # Two hanging instances leave connections for the others, and a burst stays well below the usual 1,024 open files.
@@ -67,7 +68,9 @@ class _BalancingMiddleware:
         service: str,
         choose: Callable[[_Tried], Awaitable[ChosenInstance]],
         tls: ssl.SSLContext | None = None,
+        on_response: Callable[[ClientResponse], None] = lambda _response: None,
     ) -> None:
+        self._on_response = on_response
         self._hosts = (_PLACEHOLDER_HOST, service.lower())
         self._choose = choose
         self._tls = tls
@@ -98,6 +101,7 @@ class _BalancingMiddleware:
                 if not has_own_host:
                     request.headers["Host"] = str(instance)
                 response = await handler(request)
+                self._on_response(response)
                 if attempts.retry_after_status(response.status):
                     response.release()
                     continue
@@ -339,6 +343,7 @@ class ServiceSessions:
         self._permanent: dict[Hashable, _BalancedSession] = {}
         self._recent: dict[Hashable, _BalancedSession] = {}  # least recently used first
         self._warned_services: set[str] = set()
+        self._responses: WeakSet[ClientResponse] = WeakSet()
 
     def get(
         self,
@@ -373,6 +378,10 @@ class ServiceSessions:
         self._permanent.clear()
         self._recent.clear()
         self._contexts.clear()
+        # Closing a connector does not wake the tasks that are reading a body.
+        for response in list(self._responses):
+            if not response.closed:
+                response.close()
         while self._connectors:
             _, connector = self._connectors.popitem()
             await connector.close()
@@ -401,9 +410,11 @@ class ServiceSessions:
             connector=self._connectors[service],
             connector_owner=False,
             cookie_jar=self._cookie_jar(service, keep_cookies=keep_cookies),
-            middlewares=(_BalancingMiddleware(service, partial(_choose, lookups, balancer), tls),),
+            middlewares=(
+                _BalancingMiddleware(service, partial(_choose, lookups, balancer), tls, self._responses.add),
+            ),
             response_class=_Response,
-            timeout=_TIMEOUT,
+            timeout=_TIMEOUT if tls is None else _TLS_TIMEOUT,
         )
         # aiohttp's own retry would ignore the budget, and send a PUT or DELETE to a second instance.
         session._retry_connection = False

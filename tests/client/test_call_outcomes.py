@@ -1,6 +1,8 @@
 """Reported call failures steer a program away from dead instances."""
 
 import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pytest
@@ -8,6 +10,7 @@ from aiohttp import ClientError, web
 
 from raftreg.client import AsyncClient, Client
 from tests.client.listening import Program
+from tests.client.test_http_transports import hangs_in_the_body
 
 
 def test_five_exceptions_eject_an_instance(node):
@@ -110,3 +113,19 @@ def test_a_large_preferred_zone_that_fails_does_not_get_all_calls(node):
                     raise ConnectionError
     assert ["a"] * 15 == zones[:15]
     assert zones[15:].count("b") >= 20
+
+
+def test_close_ends_a_thread_that_reads_a_body(node):
+    def read():
+        with session.stream("GET", "/", timeout=30) as response:
+            for _ in response.iter_bytes():
+                is_reading.set()
+
+    is_reading = threading.Event()
+    with Program(hangs_in_the_body) as one, ThreadPoolExecutor() as threads:
+        node.register("closed-while-read", one.port)
+        with Client(node.address) as registry:
+            session = registry.http("closed-while-read")
+            reading = threads.submit(read)
+            assert is_reading.wait(20)
+        assert isinstance(reading.exception(10), ClientError)

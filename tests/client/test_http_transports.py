@@ -267,6 +267,12 @@ def test_a_failed_handshake_has_sent_nothing(service, library, mesh, answer):
         assert (200, "web") == caller.send("POST", "/")
 
 
+async def test_aiohttp_allows_more_time_for_a_connection_with_a_handshake(node, mesh):
+    async with AsyncClient(node.address) as registry:
+        assert 1 == registry.http("any").timeout.sock_connect
+        assert 5 == registry.http("any", identity=mesh.identity("web")).timeout.sock_connect
+
+
 @pytest.mark.slow
 def test_requests_retries_a_handshake_that_times_out(service, mesh):
     with socket.create_server(("127.0.0.1", 0)) as silent, MeshServer(mesh.identity(service.name)) as server:
