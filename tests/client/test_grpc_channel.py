@@ -2,8 +2,10 @@
 
 import asyncio
 import dataclasses
+import os
 import socket
-from contextlib import ExitStack, asynccontextmanager
+import sys
+from contextlib import ExitStack, asynccontextmanager, suppress
 
 import grpc
 import pytest
@@ -389,3 +391,29 @@ async def test_closing_ends_a_dropped_stream_of_a_removed_instance(node):
             with pytest.raises(grpc.aio.AioRpcError):
                 await channel.unary_unary("/shop.Greeter/Greet")(b"")
         assert running.cancelled()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs TCP_USER_TIMEOUT and /proc")
+async def test_a_connection_gives_up_on_data_that_is_not_acknowledged(node):
+    """The test reads the socket's option, because dropping packets would need privileges."""
+    async with (
+        greeter(b"hello") as port,
+        AsyncClient(node.address) as registry,
+        plugins.grpc.channel("forgotten-greeter", registry=registry) as channel,
+    ):
+        node.register("forgotten-greeter", port)
+        await channel.unary_unary("/shop.Greeter/Greet")(b"", timeout=5)
+        assert [20_000] == _user_timeouts_ms(port)
+
+
+def _user_timeouts_ms(port):
+    timeouts = []
+    for descriptor in map(int, os.listdir("/proc/self/fd")):
+        with suppress(OSError):  # It is not a connected socket.
+            connection = socket.socket(fileno=descriptor)
+            try:
+                if connection.getpeername()[1:2] == (port,):
+                    timeouts.append(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT))
+            finally:
+                connection.detach()
+    return timeouts

@@ -40,9 +40,16 @@ __all__ = ["channel"]
 
 _CONNECT_S: Final = 1.0  # then another instance is tried; grpcio itself gives up only after 20 s
 _POLL_S: Final = 0.05
-# By default, grpcio waits up to two minutes to reconnect to an address, even in a new channel. Calls to an instance
-# that is healthy again would fail for that long.
-_RECONNECT_OPTIONS: Final = (("grpc.max_reconnect_backoff_ms", 2000), ("grpc.use_local_subchannel_pool", 1))
+_RECONNECT_OPTIONS: Final = (
+    # By default, grpcio waits up to two minutes to reconnect to an address, even in a new channel. Calls to an
+    # instance that is healthy again would fail for that long.
+    ("grpc.max_reconnect_backoff_ms", 2000),
+    ("grpc.use_local_subchannel_pool", 1),
+    # By default, servers reject more than one ping in five minutes.
+    ("grpc.keepalive_time_ms", 600_000),
+    # With keepalive, this also limits how long sent data may stay unacknowledged. Linux would wait for 15 minutes.
+    ("grpc.keepalive_timeout_ms", 20_000),
+)
 _DEFAULT_OPEN: Final = grpc.aio.insecure_channel  # Instrumentation may replace that function later.
 _STATE: Final = grpc.ChannelConnectivity
 
