@@ -194,7 +194,10 @@ def node_urls(
     nodes = [parse_node(part.strip(), is_https=wants_https(environ)) for part in parts if part.strip()]
     for part in parts:
         _scheme, _, rest = part.strip().rpartition("://")
-        host, _, path = rest.partition("/")
+        place, _, query = rest.partition("?")
+        host, _, path = place.partition("/")
+        if query:
+            _log_warning("The query in the address of %s is ignored. Remove it.", host)
         if path.strip("/") not in ("", "v1"):
             _log_warning(
                 "The path in the address of %s is ignored, and requests go to /v1/. Remove the path.", host

@@ -63,6 +63,12 @@ def test_path_in_an_address_is_reported(caplog):
     assert "127.0.0.1:2 is ignored" in warning
 
 
+def test_query_in_an_address_is_reported(caplog):
+    node_urls("http://127.0.0.1:1?dc=dc2")
+    (warning,) = logged(caplog, "WARNING")
+    assert "query in the address of 127.0.0.1:1 is ignored" in warning
+
+
 async def test_unfinished_retry_does_not_hide_the_cause():
     responses = asyncio.Queue()
     responses.put_nowait(await answering(500, "No cluster leader")(None))
