@@ -99,8 +99,19 @@ class GracefulShutdown:
 
     def restore_if_unused(self) -> None:
         """Restore the signal handlers if no registration remains. Works only in the main thread."""
-        if not self._registrations and threading.current_thread() is threading.main_thread():
-            self._restore_handlers()
+        if self._registrations or threading.current_thread() is not threading.main_thread():
+            return
+        # A block may end during its drain. After the drain, a handler that raises would interrupt the cleanup that
+        # follows the block, so it gets its signal now. The default action would skip that cleanup, and stays postponed.
+        due = [
+            number
+            for number, previous in self._previous_handlers.copy().items()
+            if number in self._received_signals and previous.handler is not signal.SIG_DFL
+        ]
+        self._restore_handlers()
+        self._received_signals.difference_update(due)
+        for number in due:
+            signal.raise_signal(number)
 
     def come_first(self, *, without_handler: bool = False) -> None:
         """Install this module's signal handlers in front of the current ones. Works only in the main thread.

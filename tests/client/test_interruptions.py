@@ -14,6 +14,7 @@ import anyio
 import pytest
 
 from raftreg.client import AsyncClient, Client, LockLost, Put
+from raftreg.client.loop_thread import shared_loop_thread
 
 
 class Interrupted(BaseException):
@@ -47,6 +48,7 @@ def _is_generator(frame):
 
 def interrupt_everywhere(new_manager, body_fails):
     """Run a block once for each place, and yield the number of that place after the block has ended."""
+    shared_loop_thread()  # Interrupting its creation would leave an unclosed loop, with a warning.
     gc.collect()  # A finalizer from an earlier test would swallow the interruption.
     for place in itertools.count(1):
         interrupter = Interrupter(place)
@@ -469,3 +471,23 @@ def test_a_block_that_ends_during_its_drain_neither_loses_nor_repeats_the_signal
             wait_for(lambda: len(handled) == count)
     """
     assert "0 1" == run(program)
+
+
+@pytest.mark.parametrize("handler", ["lambda *arguments: sys.exit(0)", "signal.SIG_DFL"])
+def test_a_postponed_signal_does_not_cut_off_the_cleanup_after_a_block(run, handler):
+    """The cleanup outlasts the drain only if there is a handler, because the default action follows the drain."""
+    program = f"""
+        signal.signal(signal.SIGTERM, {handler})
+        has_handler = callable(signal.getsignal(signal.SIGTERM))
+        listener = socket.create_server(("127.0.0.1", 0))
+        port = listener.getsockname()[1]
+        try:
+            with Client().registered("cleaning", port=port, drain=1 if has_handler else 30) as me:
+                os.kill(os.getpid(), signal.SIGTERM)
+                wait_for(lambda: not me.registered)
+        finally:
+            time.sleep(1.5)
+            print("done", flush=True)
+            os._exit(0)
+    """
+    assert "done" == run(program)
