@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime, time
 from enum import Enum
 from pathlib import PurePath
-from typing import Annotated, Any, Final, NewType, Union, get_args, get_origin
+from typing import Annotated, Any, Final, Literal, NamedTuple, NewType, Union, get_args, get_origin
 
 import msgspec
 import msgspec.inspect
@@ -175,40 +175,61 @@ def _convert(value: Any, members: list[Any]) -> Any:
 
 
 def _without_worse_models(value: Any, members: list[Any]) -> list[Any]:
-    """Keep only the models of a union that ignore the fewest keys of a JSON object.
+    """Keep only the models of a union that fit a JSON object best, and all its other types.
 
-    Falling back to another would turn an invalid value into a valid one without its keys.
+    Falling back to a worse model would turn an invalid value into a valid one without its keys.
     """
     if len(members) == 1:
         return members
     given = untyped(value.encode(errors="replace")) if isinstance(value, str) else value
     if not isinstance(given, dict):
         return members
-    models = [(member, keys) for member in members if (keys := _json_keys(member)) is not None]
-    fewest_ignored = min((len(given.keys() - keys) for _, keys in models), default=0)
-    worse = [model for model, keys in models if len(given.keys() - keys) > fewest_ignored]
+    fits = [(member, shape.fit(given)) for member in members if (shape := _shape(member)) is not None]
+    best_fit = max((fit for _, fit in fits), default=None)
+    worse = [model for model, fit in fits if fit != best_fit]
     return [member for member in members if member not in worse]
 
 
-def _json_keys(hint: Any) -> frozenset[str] | None:
-    """Return the keys that a model reads from a JSON object, or None for any other type."""
+class _Shape(NamedTuple):
+    """What a model reads from a JSON object."""
+
+    keys: frozenset[str]
+    tags: dict[str, object]  # by key: a struct's tag, and each `Literal` field that has only one value
+
+    def fit(self, given: dict[str, Any]) -> tuple[int, int]:
+        """Return a rank that is higher for a better fit. Matching tags count first, and then the keys in use."""
+        matching_tags = sum(key in given and given[key] == tag for key, tag in self.tags.items())
+        return matching_tags, len(given.keys() & self.keys)
+
+
+def _shape(hint: Any) -> _Shape | None:
+    """Return None if the type is not a model."""
     plain = without_metadata(hint)
     kind = get_origin(plain) or plain
-    return _json_keys_of_class(kind) if isinstance(kind, type) else None
+    return _shape_of_class(kind) if isinstance(kind, type) else None
 
 
 @functools.lru_cache(maxsize=256)  # Inspecting a class is too slow to repeat for each item of a list.
-def _json_keys_of_class(kind: type) -> frozenset[str] | None:
-    pydantic_fields = getattr(kind, "__pydantic_fields__", None)
-    if pydantic_fields is not None:
-        names = list(pydantic_fields)
-        for field in pydantic_fields.values():
-            names += getattr(field.validation_alias, "choices", [field.validation_alias])
-        return frozenset(name for name in names if isinstance(name, str))
+def _shape_of_class(kind: type) -> _Shape | None:
     if issubclass(kind, Enum):
         return None  # msgspec cannot inspect all enums.
-    fields = getattr(msgspec.inspect.type_info(kind), "fields", None)
-    return None if fields is None else frozenset(field.encode_name for field in fields)
+    literals: dict[str, tuple[object, ...]] = {}  # by key; empty for a field of any other type
+    if hasattr(kind, "__pydantic_fields__"):
+        for name, field in kind.__pydantic_fields__.items():
+            aliases = getattr(field.validation_alias, "choices", [field.validation_alias])
+            values = get_args(field.annotation) if get_origin(field.annotation) is Literal else ()
+            literals |= {key: values for key in (name, *aliases) if isinstance(key, str)}
+    else:
+        info: Any = msgspec.inspect.type_info(kind)
+        if not hasattr(info, "fields"):
+            return None
+        for field in info.fields:
+            is_literal = isinstance(field.type, msgspec.inspect.LiteralType)
+            literals[field.encode_name] = field.type.values if is_literal else ()
+        if getattr(info, "tag_field", None):
+            literals[info.tag_field] = (info.tag,)
+    tags = {key: values[0] for key, values in literals.items() if len(values) == 1}
+    return _Shape(frozenset(literals), tags)
 
 
 def _convert_reading(value: Any, hint: Any) -> Any:

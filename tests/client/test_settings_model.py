@@ -654,3 +654,17 @@ def test_a_union_knows_the_aliases_of_its_pydantic_models(alias):
     sized = pydantic.create_model("Sized", size=(int, pydantic.Field(0, validation_alias=alias)))
     model = dataclasses.make_dataclass("Outer", [("value", Share | other | sized)])
     assert 2 == load(model, {"value": '{"sz": 2}'}).value.value.size
+
+
+@pytest.mark.parametrize("is_struct_tag", [False, True])
+def test_a_tag_chooses_the_model_even_if_another_would_use_more_keys(define, is_struct_tag):
+    def tagged(tag, *fields):
+        if is_struct_tag:
+            return msgspec.defstruct(tag, fields, tag=True)
+        return define(("type", Literal[tag]), *fields)
+
+    remote = tagged("S3", ("bucket", str), ("region", str))
+    local = tagged("Local", ("path", str))
+    model = dataclasses.make_dataclass("Outer", [("storage", remote | local)])
+    stored = '{"type": "Local", "path": "data", "bucket": "b", "region": "us"}'
+    assert "data" == load(model, {"storage": stored}).value.storage.path
