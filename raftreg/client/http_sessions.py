@@ -80,7 +80,9 @@ class _BalancingMiddleware:
     async def __call__(self, request: ClientRequest, handler: ClientHandlerType) -> ClientResponse:
         is_repeated = request in self._routed and self._routed[request].origin() == request.url.origin()
         if not is_repeated and not self._is_for_service(request.url):
-            return await handler(request)
+            response = await handler(request)
+            self._on_response(response)
+            return response
         url_hosts = (
             request.url.host_port_subcomponent,
             f"{request.url.host_subcomponent}:{request.url.port}",
@@ -95,6 +97,8 @@ class _BalancingMiddleware:
         )
         attempts = HttpAttempts(_classify, is_repeatable=is_repeatable)
         while True:
+            if request.session.closed:  # The lookup would start its watch again, and nothing would end it.
+                raise aiohttp.ClientConnectionError("The client is closed.")
             instance = attempts.begin(await self._choose(attempts.tried))
             try:
                 request.url = self._routed[request] = _url_at(instance, request.url)

@@ -9,6 +9,7 @@ import pytest
 from aiohttp import ClientError, web
 
 from raftreg.client import AsyncClient, Client
+from tests.asynchronous import until
 from tests.client.listening import Program
 from tests.client.test_http_transports import hangs_in_the_body
 
@@ -129,3 +130,25 @@ def test_close_ends_a_thread_that_reads_a_body(node):
             reading = threads.submit(read)
             assert is_reading.wait(20)
         assert isinstance(reading.exception(10), ClientError)
+
+
+@pytest.mark.parametrize("is_redirected", [False, True])
+async def test_close_ends_a_call_without_repeating_it(node, is_redirected):
+    async def redirects(request):
+        raise web.HTTPFound(f"http://127.0.0.1:{hanging.port}/")
+
+    service = f"closed-during-a-call-{is_redirected}"
+    with Program(hangs_in_the_body) as hanging, Program(redirects) as redirecting:
+        node.register(service, redirecting.port if is_redirected else hanging.port)
+        registry = AsyncClient(node.address)
+
+        async def call():
+            async with registry.http(service).get("/") as response:
+                await response.read()
+
+        calling = asyncio.create_task(call())
+        await until(lambda: len(registry._sessions._responses) == 1 + is_redirected)
+        await registry.close()
+        with pytest.raises(ClientError):
+            await asyncio.wait_for(calling, 10)
+        assert () == registry.health().watches
