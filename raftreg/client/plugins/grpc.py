@@ -49,6 +49,8 @@ _RECONNECT_OPTIONS: Final = (
     ("grpc.keepalive_time_ms", 600_000),
     # With keepalive, this also limits how long sent data may stay unacknowledged. Linux would wait for 15 minutes.
     ("grpc.keepalive_timeout_ms", 20_000),
+    # Keepalive also limits grpcio's flow control pings to a minute, which would end the calls of a busy server.
+    ("grpc.http2.ping_timeout_ms", 2**31 - 1),
 )
 _DEFAULT_OPEN: Final = grpc.aio.insecure_channel  # Instrumentation may replace that function later.
 _STATE: Final = grpc.ChannelConnectivity
