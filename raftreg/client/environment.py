@@ -149,6 +149,7 @@ def parse_node(text: str, *, is_https: bool = False) -> Address:
     for HTTPS) without a scheme, and 80 or 443 with one. Raises ConfigError.
     """
     _reject_credentials(text)
+    text, _, _query = text.partition("?")  # It may hold a token, which no error must quote.
     scheme, _, rest = text.rpartition("://")
     if scheme not in _PORTS:
         raise ConfigError(f'"{text}": only http:// and https:// are supported')

@@ -98,3 +98,9 @@ async def test_proxy_may_rewrite_the_server_header(node):
         assert 0 == len(await registry.lookup("proxied"))
         async with registry.lock("proxied"), aclosing(registry.events(since=index - 1)) as events:
             assert index == (await anext(events)).index
+
+
+def test_a_query_in_an_invalid_address_is_not_quoted():
+    with pytest.raises(ConfigError) as caught:
+        node_urls("tcp://127.0.0.1:1?token=secret")
+    assert "secret" not in str(caught.value)
