@@ -33,6 +33,7 @@ log = logging.getLogger("raftreg.client")
 
 _BEATS_PER_TTL: Final = 3
 _POLL_S: Final = 0.05  # poll interval while the port is not yet listening
+_SIGNAL_HANDLER_S: Final = 0.05  # for the event loop to read a signal and run its handler
 _STARTUP_WAIT_S: Final = 5.0  # warn if the port is not listening after this long
 _RETRY_S: Final = 1.0  # after a failure, and while the application is not ready
 _FAILOVER_S: Final = 5.0  # heartbeats that keep failing for this long are an outage
@@ -231,7 +232,11 @@ class RegisteredProgram:
         try:
             await self.leave()
         finally:
+            was_postponed = stopping.has_postponed_signal
             stopping.remove(self)
+        if was_postponed and not stopping.has_postponed_signal:
+            # A handler may cancel this task. That must arrive here, and not in the cleanup that follows the block.
+            await asyncio.sleep(_SIGNAL_HANDLER_S)
 
     async def leave(self, *, told: bool = False) -> None:
         """Deregister the instance, then wait for the drain period if the port is still open. Idempotent."""

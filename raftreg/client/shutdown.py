@@ -89,6 +89,10 @@ class GracefulShutdown:
         server = getattr(previous.handler, "__self__", None)
         return bool(getattr(server, "should_exit", False))
 
+    @property
+    def has_postponed_signal(self) -> bool:
+        return bool(self._received_signals)
+
     def add(self, registration: OwnInstance) -> None:
         self._registrations.add(registration)
 

@@ -491,3 +491,23 @@ def test_a_postponed_signal_does_not_cut_off_the_cleanup_after_a_block(run, hand
             os._exit(0)
     """
     assert "done" == run(program)
+
+
+def test_a_postponed_signal_cancels_its_task_before_the_cleanup_after_a_block(run):
+    program = """
+        async def main():
+            asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)
+            listener = socket.create_server(("127.0.0.1", 0))
+            async with AsyncClient() as registry:
+                try:
+                    async with registry.registered("flushing", port=listener.getsockname()[1]) as me:
+                        os.kill(os.getpid(), signal.SIGTERM)
+                        await asyncio.to_thread(wait_for, lambda: not me.registered)
+                except asyncio.CancelledError:
+                    print("cancelled", end=" ")
+                await asyncio.sleep(0.3)
+                print("flushed")
+
+        asyncio.run(main())
+    """
+    assert "cancelled flushed" == run(program)
