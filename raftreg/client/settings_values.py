@@ -184,7 +184,10 @@ def _without_worse_models(value: Any, members: list[Any]) -> list[Any]:
     given = untyped(value.encode(errors="replace")) if isinstance(value, str) else value
     if not isinstance(given, dict):
         return members
-    fits = [(member, shape.fit(given)) for member in members if (shape := _shape(member)) is not None]
+    shapes = [(member, shape) for member in members if (shape := _shape(member)) is not None]
+    # A key is a tag if some model lists its value in a `Literal`, or as a struct's tag.
+    tags = {key for _, shape in shapes for key in given if given[key] in shape.literals.get(key, ())}
+    fits = [(member, shape.fit(given, tags)) for member, shape in shapes]
     best_fit = max((fit for _, fit in fits), default=None)
     worse = [model for model, fit in fits if fit != best_fit]
     return [member for member in members if member not in worse]
@@ -193,13 +196,16 @@ def _without_worse_models(value: Any, members: list[Any]) -> list[Any]:
 class _Shape(NamedTuple):
     """What a model reads from a JSON object."""
 
-    keys: frozenset[str]
-    tags: dict[str, object]  # by key: a struct's tag, and each `Literal` field that has only one value
+    literals: dict[str, tuple[object, ...]]  # by key; empty unless it is a struct's tag or a `Literal` field
 
-    def fit(self, given: dict[str, Any]) -> tuple[int, int]:
-        """Return a rank that is higher for a better fit. Matching tags count first, and then the keys in use."""
-        matching_tags = sum(key in given and given[key] == tag for key, tag in self.tags.items())
-        return matching_tags, len(given.keys() & self.keys)
+    def fit(self, given: dict[str, Any], tags: set[str]) -> tuple[int, int]:
+        """Return a rank that is higher for a better fit. Accepted tags count first, and then the keys in use."""
+        used = given.keys() & self.literals.keys()
+        accepted = [key for key in used & tags if self._allows(key, given[key])]
+        return len(accepted), len(used)
+
+    def _allows(self, key: str, value: object) -> bool:
+        return not self.literals[key] or value in self.literals[key]
 
 
 def _shape(hint: Any) -> _Shape | None:
@@ -228,8 +234,7 @@ def _shape_of_class(kind: type) -> _Shape | None:
             literals[field.encode_name] = field.type.values if is_literal else ()
         if getattr(info, "tag_field", None):
             literals[info.tag_field] = (info.tag,)
-    tags = {key: values[0] for key, values in literals.items() if len(values) == 1}
-    return _Shape(frozenset(literals), tags)
+    return _Shape(literals)
 
 
 def _convert_reading(value: Any, hint: Any) -> Any:

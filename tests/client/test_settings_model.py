@@ -668,3 +668,11 @@ def test_a_tag_chooses_the_model_even_if_another_would_use_more_keys(define, is_
     model = dataclasses.make_dataclass("Outer", [("storage", remote | local)])
     stored = '{"type": "Local", "path": "data", "bucket": "b", "region": "us"}'
     assert "data" == load(model, {"storage": stored}).value.storage.path
+
+
+@pytest.mark.parametrize("scheme", [Literal["http", "https"], str])
+def test_the_keys_decide_between_models_that_accept_the_same_tag(define, scheme):
+    public = define(("scheme", Literal["https"]))
+    private = define(("scheme", scheme), ("password", str))
+    model = dataclasses.make_dataclass("Outer", [("server", public | private)])
+    assert "p" == load(model, {"server": '{"scheme": "https", "password": "p"}'}).value.server.password
