@@ -41,6 +41,8 @@ _RECENT_SESSIONS_MAX: Final = 256
 _INSTANCE_CONNECTIONS_MAX: Final = 100  # aiohttp's default for a whole pool
 # Two hanging instances leave connections for the others, and a burst stays well below the usual 1,024 open files.
 _SERVICE_CONNECTIONS_MAX: Final = 300
+# gunicorn closes an idle connection after 2 s, and uvicorn after 5 s. A request that is sent just then would fail.
+_KEEPALIVE_S: Final = 1.5
 
 # Which response bodies are read while a retry is still possible. Only the synchronous session knows what its caller
 # will do with the body.
@@ -407,7 +409,9 @@ class ServiceSessions:
             tls = self._contexts[service, identity]
         if service not in self._connectors:
             self._connectors[service] = aiohttp.TCPConnector(
-                limit=_SERVICE_CONNECTIONS_MAX, limit_per_host=_INSTANCE_CONNECTIONS_MAX
+                limit=_SERVICE_CONNECTIONS_MAX,
+                limit_per_host=_INSTANCE_CONNECTIONS_MAX,
+                keepalive_timeout=_KEEPALIVE_S,
             )
         session = _BalancedSession(
             f"{'http' if tls is None else 'https'}://{_PLACEHOLDER_HOST}",

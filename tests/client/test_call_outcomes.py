@@ -152,3 +152,21 @@ async def test_close_ends_a_call_without_repeating_it(node, is_redirected):
         with pytest.raises(ClientError):
             await asyncio.wait_for(calling, 10)
         assert () == registry.health().watches
+
+
+async def test_http_does_not_reuse_a_connection_that_gunicorn_is_about_to_close(node):
+    """gunicorn closes it after 2 s, so the writes of a caller with that interval would often fail."""
+
+    async def record(request):
+        peers.add(request.transport.get_extra_info("peername"))
+        return web.Response()
+
+    peers = set()
+    with Program(record) as program:
+        node.register("periodic", program.port)
+        async with AsyncClient(node.address) as registry:
+            for pause_s in (0, 1.9):
+                await asyncio.sleep(pause_s)
+                async with registry.http("periodic").put("/"):
+                    pass
+    assert 2 == len(peers)
