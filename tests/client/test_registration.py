@@ -46,6 +46,22 @@ def test_port_probe_ends_although_a_forked_worker_inherits_its_socket(registry, 
             assert b"" == probe.recv(1)
 
 
+def test_port_probe_that_connects_to_itself_neither_registers_nor_blocks_the_port(registry, monkeypatch):
+    """The kernel may choose the probed port as the probe's own, if it is in the range of ephemeral ports."""
+    port = free_port()
+    open_connection = asyncio.open_connection
+
+    async def connect_to_itself(*address):
+        monkeypatch.setattr(asyncio, "open_connection", open_connection)
+        return await open_connection(*address, local_addr=address)
+
+    monkeypatch.setattr(asyncio, "open_connection", connect_to_itself)
+    with registry.registered("unbound", port=port, drain=0) as me:
+        assert not me.registered
+        with socket.create_server(("127.0.0.1", port)):
+            wait_until("the registration", lambda: me.registered, 10)
+
+
 def test_instance_is_registered_on_listen_and_deregistered_on_exit(registry):
     with Program() as program:
         context = registry.registered(
