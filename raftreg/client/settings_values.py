@@ -185,8 +185,8 @@ def _without_worse_models(value: Any, members: list[Any]) -> list[Any]:
     if not isinstance(given, dict):
         return members
     shapes = [(member, shape) for member in members if (shape := _shape(member)) is not None]
-    # A key is a tag if some model lists its value in a `Literal`, or as a struct's tag.
-    tags = {key for _, shape in shapes for key in given if given[key] in shape.literals.get(key, ())}
+    # A key is a tag if some model allows only this value for it. A `Literal` with several values is a mere option.
+    tags = {key for _, shape in shapes for key in given if shape.literals.get(key) == (given[key],)}
     fits = [(member, shape.fit(given, tags)) for member, shape in shapes]
     best_fit = max((fit for _, fit in fits), default=None)
     worse = [model for model, fit in fits if fit != best_fit]
@@ -198,11 +198,11 @@ class _Shape(NamedTuple):
 
     literals: dict[str, tuple[object, ...]]  # by key; empty unless it is a struct's tag or a `Literal` field
 
-    def fit(self, given: dict[str, Any], tags: set[str]) -> tuple[int, int]:
-        """Return a rank that is higher for a better fit. Accepted tags count first, and then the keys in use."""
+    def fit(self, given: dict[str, Any], tags: set[str]) -> tuple[int, int, int]:
+        """Return a rank that is higher for a better fit: by accepted tags, keys in use, and then declared tags."""
         used = given.keys() & self.literals.keys()
         accepted = [key for key in used & tags if self._allows(key, given[key])]
-        return len(accepted), len(used)
+        return len(accepted), len(used), sum(bool(self.literals[key]) for key in accepted)
 
     def _allows(self, key: str, value: object) -> bool:
         return not self.literals[key] or value in self.literals[key]

@@ -676,3 +676,23 @@ def test_the_keys_decide_between_models_that_accept_the_same_tag(define, scheme)
     private = define(("scheme", scheme), ("password", str))
     model = dataclasses.make_dataclass("Outer", [("server", public | private)])
     assert "p" == load(model, {"server": '{"scheme": "https", "password": "p"}'}).value.server.password
+
+
+@pytest.mark.parametrize("is_tagged", [False, True])
+def test_a_leftover_option_does_not_choose_the_model(define, is_tagged):
+    def tagged(tag, *fields):
+        return define(("type", Literal[tag]), *fields) if is_tagged else define(*fields)
+
+    remote = tagged("s3", ("bucket", str, ""), ("acl", Literal["private", "public"], "private"))
+    local = tagged("local", ("path", str), ("mode", int, 0))
+    model = dataclasses.make_dataclass("Outer", [("storage", remote | local)])
+    others = '"type": "local", "bucket": "b"' if is_tagged else '"mode": 1'
+    stored = f'{{"path": "data", "acl": "private", {others}}}'
+    assert "data" == load(model, {"storage": stored}).value.storage.path
+
+
+def test_a_tag_decides_between_models_with_the_same_keys(define):
+    general = define(("type", str), ("url", str))
+    redis = define(("type", Literal["redis"]), ("url", str))
+    model = dataclasses.make_dataclass("Outer", [("cache", general | redis)])
+    assert redis is type(load(model, {"cache": '{"type": "redis", "url": "u"}'}).value.cache)
