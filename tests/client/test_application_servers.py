@@ -1,12 +1,16 @@
 """The client works under the servers and workers with which Python applications are deployed."""
 
 import os
+import re
+import shlex
 import signal
 import socket
 import time
+from pathlib import Path
 
 import pytest
 
+from raftreg.client import Client
 from tests.client.following import Consumer, eventually
 from tests.client.servers import (
     GUNICORN,
@@ -93,6 +97,23 @@ def test_workers_drain_when_all_processes_get_sigterm(name, node, registry, tmp_
         eventually(lambda: not registry.lookup(service).all)
         time.sleep(1.5)  # Both masters pass the signal on within a second.
         assert describe(port)
+
+
+@needs_uwsgi
+def test_uwsgi_serves_a_second_caller_with_the_options_of_the_manual(node, registry, tmp_path):
+    """An idle connection in the first caller's pool must not occupy the only worker."""
+    manual = (Path(__file__).parents[2] / "docs/client.md").read_text()
+    row = re.search(r"^\| uWSGI.*", manual, re.MULTILINE)[0]
+    port = free_port()
+    service = f"pooled-{port}"
+    command = UWSGI.replace("--http-socket", "--" + re.search(r"http\d*-socket", row)[0]).format(port=port)
+    command += " -p1 --socket-timeout 600"
+    for option, value in re.findall(r"`([\w-]+) = (.+?)`", row):
+        command += f" --{option} {shlex.quote(value)}"
+    with running(command, tmp_path, node, SERVICE=service, PORT=str(port)), Client(node.address) as second:
+        eventually(lambda: registry.lookup(service))
+        for caller in (registry, second):
+            assert "close" == caller.http(service).get("/", timeout=20).headers["Connection"]
 
 
 @needs_uwsgi
