@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime, time
 from enum import Enum
 from pathlib import PurePath
-from typing import Annotated, Any, Final, Literal, NamedTuple, NewType, Union, get_args, get_origin
+from typing import Annotated, Any, Final, NewType, Union, get_args, get_origin
 
 import msgspec
 import msgspec.inspect
@@ -158,7 +158,7 @@ def _convert(value: Any, members: list[Any]) -> Any:
     """Convert a text or a part of a JSON value to the first of these types that accepts it."""
     if str in members and isinstance(value, str) and re.fullmatch(r"0\d+", value):
         return value  # As a number, a postal code or an account ID would lose its leading zeros.
-    for member in _without_worse_models(value, members):
+    for member in _without_models_that_drop_keys(value, members):
         if member is types.NoneType:
             if value is None or value in _NONE:
                 return None
@@ -174,67 +174,49 @@ def _convert(value: Any, members: list[Any]) -> Any:
     raise ValueError(f"expected {' or '.join(map(type_name, members))}")
 
 
-def _without_worse_models(value: Any, members: list[Any]) -> list[Any]:
-    """Keep only the models of a union that fit a JSON object best, and all its other types.
+def _without_models_that_drop_keys(value: Any, members: list[Any]) -> list[Any]:
+    """Remove each model of a union that would ignore a key which belongs to another of its models.
 
-    Falling back to a worse model would turn an invalid value into a valid one without its keys.
+    Models ignore unknown keys, so one whose fields all have defaults would accept any JSON object and lose its data.
     """
     if len(members) == 1:
         return members
     given = untyped(value.encode(errors="replace")) if isinstance(value, str) else value
     if not isinstance(given, dict):
         return members
-    shapes = [(member, shape) for member in members if (shape := _shape(member)) is not None]
-    # A key is a tag if some model allows only this value for it. A `Literal` with several values is a mere option.
-    tags = {key for _, shape in shapes for key in given if shape.literals.get(key) == (given[key],)}
-    fits = [(member, shape.fit(given, tags)) for member, shape in shapes]
-    best_fit = max((fit for _, fit in fits), default=None)
-    worse = [model for model, fit in fits if fit != best_fit]
-    return [member for member in members if member not in worse]
+    models = [(member, keys) for member in members if (keys := _json_keys(member)) is not None]
+    known_keys = {key for _, keys in models for key in keys if key in given}
+    incomplete = [model for model, keys in models if not known_keys <= keys]
+    if models and len(incomplete) == len(models):
+        names = " or ".join(map(type_name, incomplete))
+        raise ValueError(f"expected {names}, but none has all of the fields {', '.join(sorted(known_keys))}")
+    return [member for member in members if member not in incomplete]
 
 
-class _Shape(NamedTuple):
-    """What a model reads from a JSON object."""
-
-    literals: dict[str, tuple[object, ...]]  # by key; empty unless it is a struct's tag or a `Literal` field
-
-    def fit(self, given: dict[str, Any], tags: set[str]) -> tuple[int, int, int]:
-        """Return a rank that is higher for a better fit: by accepted tags, keys in use, and then declared tags."""
-        used = given.keys() & self.literals.keys()
-        accepted = [key for key in used & tags if self._allows(key, given[key])]
-        return len(accepted), len(used), sum(bool(self.literals[key]) for key in accepted)
-
-    def _allows(self, key: str, value: object) -> bool:
-        return not self.literals[key] or value in self.literals[key]
-
-
-def _shape(hint: Any) -> _Shape | None:
-    """Return None if the type is not a model."""
+def _json_keys(hint: Any) -> frozenset[str] | None:
+    """Return the keys that a model reads from a JSON object, or None if the type is not a model."""
     plain = without_metadata(hint)
     kind = get_origin(plain) or plain
-    return _shape_of_class(kind) if isinstance(kind, type) else None
+    return _json_keys_of_class(kind) if isinstance(kind, type) else None
 
 
 @functools.lru_cache(maxsize=256)  # Inspecting a class is too slow to repeat for each item of a list.
-def _shape_of_class(kind: type) -> _Shape | None:
+def _json_keys_of_class(kind: type) -> frozenset[str] | None:
     if issubclass(kind, Enum):
         return None  # msgspec cannot inspect all enums.
-    literals: dict[str, tuple[object, ...]] = {}  # by key; empty for a field of any other type
+    keys: set[str] = set()
     if hasattr(kind, "__pydantic_fields__"):
         for name, field in kind.__pydantic_fields__.items():
             aliases = getattr(field.validation_alias, "choices", [field.validation_alias])
-            values = get_args(field.annotation) if get_origin(field.annotation) is Literal else ()
-            literals |= {key: values for key in (name, *aliases) if isinstance(key, str)}
-    else:
-        info: Any = msgspec.inspect.type_info(kind)
-        if not hasattr(info, "fields"):
-            return None
-        for field in info.fields:
-            is_literal = isinstance(field.type, msgspec.inspect.LiteralType)
-            literals[field.encode_name] = field.type.values if is_literal else ()
-        if getattr(info, "tag_field", None):
-            literals[info.tag_field] = (info.tag,)
-    return _Shape(literals)
+            keys.update(key for key in (name, *aliases) if isinstance(key, str))
+        return frozenset(keys)
+    info: Any = msgspec.inspect.type_info(kind)
+    if not hasattr(info, "fields"):
+        return None
+    keys.update(field.encode_name for field in info.fields)
+    if getattr(info, "tag_field", None):
+        keys.add(info.tag_field)
+    return frozenset(keys)
 
 
 def _convert_reading(value: Any, hint: Any) -> Any:

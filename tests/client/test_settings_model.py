@@ -617,7 +617,7 @@ def test_a_json_item_keeps_its_type_if_the_union_has_it(hint, stored, expected):
     assert repr(expected) == repr(load(model, {"value": stored}).value.value)
 
 
-def test_a_union_of_models_takes_the_one_that_ignores_the_fewest_keys(define):
+def test_a_union_of_models_takes_the_first_that_has_all_keys(define):
     plain = define(("host", str))
     secure = define(("host", str), ("ca_file", str, ""))
     fields = [("one", plain | secure | None), ("many", list[plain | secure])]
@@ -657,17 +657,16 @@ def test_a_union_knows_the_aliases_of_its_pydantic_models(alias):
 
 
 @pytest.mark.parametrize("is_struct_tag", [False, True])
-def test_a_tag_chooses_the_model_even_if_another_would_use_more_keys(define, is_struct_tag):
-    def tagged(tag, *fields):
+def test_a_tag_chooses_between_models_with_the_same_keys(define, is_struct_tag):
+    def tagged(tag):
         if is_struct_tag:
-            return msgspec.defstruct(tag, fields, tag=True)
-        return define(("type", Literal[tag]), *fields)
+            return msgspec.defstruct(tag, [("path", str)], tag=True)
+        return define(("type", Literal[tag]), ("path", str))
 
-    remote = tagged("S3", ("bucket", str), ("region", str))
-    local = tagged("Local", ("path", str))
+    remote, local = tagged("S3"), tagged("Local")
     model = dataclasses.make_dataclass("Outer", [("storage", remote | local)])
-    stored = '{"type": "Local", "path": "data", "bucket": "b", "region": "us"}'
-    assert "data" == load(model, {"storage": stored}).value.storage.path
+    stored = '{"type": "Local", "path": "data", "unknown_to_both": 1}'
+    assert local is type(load(model, {"storage": stored}).value.storage)
 
 
 @pytest.mark.parametrize("scheme", [Literal["http", "https"], str])
@@ -678,21 +677,11 @@ def test_the_keys_decide_between_models_that_accept_the_same_tag(define, scheme)
     assert "p" == load(model, {"server": '{"scheme": "https", "password": "p"}'}).value.server.password
 
 
-@pytest.mark.parametrize("is_tagged", [False, True])
-def test_a_leftover_option_does_not_choose_the_model(define, is_tagged):
-    def tagged(tag, *fields):
-        return define(("type", Literal[tag]), *fields) if is_tagged else define(*fields)
-
-    remote = tagged("s3", ("bucket", str, ""), ("acl", Literal["private", "public"], "private"))
-    local = tagged("local", ("path", str), ("mode", int, 0))
+def test_a_value_that_mixes_the_keys_of_two_models_is_rejected(define, caplog):
+    remote = define(("bucket", str, ""))
+    local = define(("path", str, ""))
     model = dataclasses.make_dataclass("Outer", [("storage", remote | local)])
-    others = '"type": "local", "bucket": "b"' if is_tagged else '"mode": 1'
-    stored = f'{{"path": "data", "acl": "private", {others}}}'
-    assert "data" == load(model, {"storage": stored}).value.storage.path
-
-
-def test_a_tag_decides_between_models_with_the_same_keys(define):
-    general = define(("type", str), ("url", str))
-    redis = define(("type", Literal["redis"]), ("url", str))
-    model = dataclasses.make_dataclass("Outer", [("cache", general | redis)])
-    assert redis is type(load(model, {"cache": '{"type": "redis", "url": "u"}'}).value.cache)
+    settings = load(model, {"storage": '{"path": "data"}'})
+    settings.update(entries({"storage": '{"path": "other", "bucket": "b"}'}))
+    assert local(path="data") == settings.value.storage
+    assert "none has all of the fields bucket, path" in caplog.text
