@@ -1,6 +1,9 @@
-"""Finds out who listens on a TCP port of this host. Without Linux's /proc, the result is "unknown"."""
+"""Finds out whether a TCP port of this host listens, and who listens on it. The latter needs Linux's /proc."""
 
+import asyncio
 import os
+import socket
+import struct
 import sys
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address
@@ -9,11 +12,38 @@ from typing import Final, NamedTuple
 
 _TCP_LISTEN: Final = "0A"  # the LISTEN state in /proc/net/tcp
 _WORD_DIGITS: Final = 8  # An address is listed as 32-bit words, each in the host's byte order.
+_PROBE_TIMEOUT_S: Final = 1.0
+_RESET_ON_CLOSE: Final = struct.pack("ii", 1, 0)  # for SO_LINGER
 
 
 class _Listener(NamedTuple):
     name: str  # as in the links of /proc/PID/fd
     address: IPv4Address | IPv6Address
+
+
+async def accepts_connections(host: str, port: int) -> bool:
+    """Return whether a connection to the port succeeds."""
+    try:
+        async with asyncio.timeout(_PROBE_TIMEOUT_S):
+            _, writer = await asyncio.open_connection(host, port)
+    except OSError:  # includes TimeoutError
+        return False
+    if writer.get_extra_info("sockname") == writer.get_extra_info("peername"):
+        # The kernel gave the probe this very port, so it has connected to itself.
+        _reset(writer)
+        return False
+    # A worker that is forked now inherits the socket, so closing alone would leave the connection open.
+    with suppress(OSError):
+        writer.write_eof()
+    writer.close()
+    return True
+
+
+def _reset(writer: asyncio.StreamWriter) -> None:
+    """Close a connection without TIME_WAIT, which would keep a server from binding its local port for a minute."""
+    with suppress(OSError):  # It may be closed already.
+        writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
+    writer.transport.abort()
 
 
 def parent_listens(port: int) -> bool | None:

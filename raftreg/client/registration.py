@@ -6,8 +6,6 @@ import json
 import logging
 import math
 import os
-import socket
-import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
@@ -49,7 +47,6 @@ _RESTORE_CHECK_S: Final = 15.0  # the least time between two checks for a restor
 # Mistaking a busy cluster for a restored one only repeats the registration.
 _RESTORE_JUMP: Final = 500_000
 _LOOPBACK: Final = "127.0.0.1"
-_RESET_ON_CLOSE: Final = struct.pack("ii", 1, 0)  # for SO_LINGER
 _WILDCARD_ADDRESSES: Final = ("0.0.0.0", "::", "[::]")
 _WEIGHT_MAX: Final = 65535
 
@@ -415,20 +412,7 @@ class RegisteredProgram:
     async def _is_listening(self) -> bool:
         # Loopback comes first, because an address behind NAT may not respond to its own host.
         for host in dict.fromkeys((_LOOPBACK, self._address or _LOOPBACK)):
-            with contextlib.suppress(OSError, TimeoutError):
-                async with asyncio.timeout(1.0):
-                    _, writer = await asyncio.open_connection(host, self._spec.port)
-                if writer.get_extra_info("sockname") == writer.get_extra_info("peername"):
-                    # The kernel gave the probe this very port, so it has connected to itself.
-                    # After a normal close, TIME_WAIT would keep the server from binding the port for a minute.
-                    probe = writer.get_extra_info("socket")
-                    probe.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
-                    writer.transport.abort()
-                    continue
-                # A worker that is forked now inherits the socket, so closing alone would leave the connection open.
-                with contextlib.suppress(OSError):
-                    writer.write_eof()
-                writer.close()
+            if await ports.accepts_connections(host, self._spec.port):
                 return True
         return False
 
