@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 from raftreg.client.blocking_queries import FollowedRows, Row, may_be_filtered, responses
 from raftreg.client.disk_cache import DiskCache
 from raftreg.client.errors import Unavailable
-from raftreg.client.failover import Reply
+from raftreg.client.failover import Reply, Try
 from raftreg.client.subscriptions import ChangeSubscription, first_callback_error
 from raftreg.client.transport import Requests
 from raftreg.client.watch import Wakeup
@@ -252,6 +252,8 @@ class CachedWatch:
             return failure.with_traceback(None)
         if self._is_applying:  # A node has responded, so the network is not to blame.
             return RaftregError(_VALIDATION_STUCK)
+        if not self.is_running:
+            return Unavailable(self.state.subject, timeout_s, (Try("the client", "was closed first"),))
         return Unavailable(self.state.subject, timeout_s, tuple(self._rows.request.tries.values()))
 
     async def _accept(self, reply: Reply, latest_when_sent: Reply | None) -> None:

@@ -273,4 +273,7 @@ async def test_close_ends_calls_that_wait_for_their_first_response():
         calls = asyncio.gather(registry.config("a/", Required), registry.lookup("a"), return_exceptions=True)
         await until(lambda: len(registry.health().watches) == 2)
         await registry.close()
-        assert [RuntimeError, Unavailable] == [type(error) for error in await asyncio.wait_for(calls, 20)]
+        config_error, lookup_error = await asyncio.wait_for(calls, 20)
+        assert isinstance(config_error, RuntimeError)
+        assert isinstance(lookup_error, Unavailable)
+        assert "the client was closed" in str(lookup_error)
