@@ -1,6 +1,9 @@
-"""One blocking interface to each way of calling a service by name."""
+"""One blocking interface to each way of calling a service by name, and a service to call."""
 
 import asyncio
+import itertools
+import socket
+from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -10,8 +13,10 @@ import httpx
 import requests
 
 from raftreg.client import AsyncClient, Client, plugins
+from tests.client.listening import Program
 
 PATIENCE_S = 30
+_numbers = itertools.count()
 
 
 @dataclass
@@ -128,3 +133,35 @@ LIBRARIES = {"httpx": _httpx, "async-httpx": _async_httpx, "requests": _requests
 def calling(library, addresses, service, identity=None, **options):
     with ExitStack() as stack:
         yield LIBRARIES[library](stack, addresses, service, identity, options)
+
+
+class Service:
+    """A service with a new name. `requests` counts what each handler received."""
+
+    def __init__(self, node, stack):
+        self.name = f"called-{next(_numbers)}"
+        self.requests = Counter()
+        self._node = node
+        self._stack = stack
+
+    def add(self, *handlers):
+        for handler in handlers:
+            self.register(self.serve(handler))
+
+    def serve(self, handler):
+        async def count(request):
+            self.requests[handler] += 1
+            return await handler(request)
+
+        return self._stack.enter_context(Program(count)).port
+
+    def add_refusing(self):
+        reserved = self._stack.enter_context(socket.socket())
+        reserved.bind(("127.0.0.1", 0))
+        self.register(reserved.getsockname()[1])
+
+    def register(self, port, **fields):
+        self._node.register(self.name, port, ID=f"called-{next(_numbers):05}", **fields)
+
+    def caller(self, library, **options):
+        return self._stack.enter_context(calling(library, self._node.address, self.name, **options))

@@ -3,12 +3,14 @@
 import http.client
 import json
 from collections.abc import Iterator
+from contextlib import ExitStack
 from functools import partial
 
 import pytest
 
 from raftreg.client import Client
 from raftreg.testing import ThrowAwayCluster
+from tests.client.callers import Service
 from tests.client.scripts import run_script
 from tests.dev_node import DevNode
 
@@ -79,6 +81,13 @@ def registry(node):
     """A synchronous client of the shared node."""
     with Client(node.address) as client:
         yield client
+
+
+@pytest.fixture
+def service(node):
+    """A service at the shared node, without instances."""
+    with ExitStack() as stack:
+        yield Service(node, stack)
 
 
 @pytest.fixture

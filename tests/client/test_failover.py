@@ -179,23 +179,24 @@ async def client_of_https_server(folder):
                 connection.abort()
 
 
+async def time_out_on_silent_connections(get, connections):
+    """Open several connections, silence them all, and let one request time out."""
+    await asyncio.gather(*(get("/") for _ in range(5)))
+    for connection in connections:
+        connection.pause_reading()
+    with pytest.raises(Unavailable):
+        await get("/", 0.1)
+
+
 async def test_a_timeout_closes_the_idle_connections_that_a_firewall_may_have_forgotten(tmp_path):
     async with client_of_https_server(tmp_path) as (get, _registry, connections):
-        await asyncio.gather(*(get("/") for _ in range(5)))
-        for connection in connections:
-            connection.pause_reading()
-        with pytest.raises(Unavailable):
-            await get("/", 0.1)
+        await time_out_on_silent_connections(get, connections)
         assert 200 == (await get("/")).status
 
 
 async def test_closing_does_not_wait_for_a_silent_node_to_end_tls(tmp_path):
     async with client_of_https_server(tmp_path) as (get, registry, connections):
-        await asyncio.gather(*(get("/") for _ in range(5)))
-        for connection in connections:
-            connection.pause_reading()
-        with pytest.raises(Unavailable):
-            await get("/", 0.1)
+        await time_out_on_silent_connections(get, connections)
         assert await asyncio.wait_for(registry.close(), 10) is None
 
 

@@ -3,7 +3,6 @@
 import asyncio
 import gc
 import gzip
-import itertools
 import pickle
 import socket
 import ssl
@@ -11,8 +10,6 @@ import subprocess
 import sys
 import threading
 import weakref
-from collections import Counter
-from contextlib import ExitStack
 from functools import partial
 
 import aiohttp
@@ -22,8 +19,7 @@ import requests
 from aiohttp import web
 
 from raftreg.client import AsyncClient, Client, consistent_hash, plugins
-from tests.client.callers import LIBRARIES, calling
-from tests.client.listening import Program
+from tests.client.callers import LIBRARIES
 from tests.dev_node import DevNode
 from tests.e2e.cluster import request as request_node
 from tests.mesh.harness import CONFIGURATION
@@ -31,50 +27,11 @@ from tests.mesh.test_identity import MeshServer, set_intentions
 from tests.web_server import WebServer
 
 each_library = pytest.mark.parametrize("library", LIBRARIES)
-_numbers = itertools.count()
 
 
 def first(instances, calls):
     """A picker that makes the order of attempts predictable."""
     return instances[0]
-
-
-class Service:
-    """A service with a new name. `requests` counts what each handler received."""
-
-    def __init__(self, node, stack):
-        self.name = f"called-{next(_numbers)}"
-        self.requests = Counter()
-        self._node = node
-        self._stack = stack
-
-    def add(self, *handlers):
-        for handler in handlers:
-            self.register(self.serve(handler))
-
-    def serve(self, handler):
-        async def count(request):
-            self.requests[handler] += 1
-            return await handler(request)
-
-        return self._stack.enter_context(Program(count)).port
-
-    def add_refusing(self):
-        reserved = self._stack.enter_context(socket.socket())
-        reserved.bind(("127.0.0.1", 0))
-        self.register(reserved.getsockname()[1])
-
-    def register(self, port, **fields):
-        self._node.register(self.name, port, ID=f"called-{next(_numbers):05}", **fields)
-
-    def caller(self, library, **options):
-        return self._stack.enter_context(calling(library, self._node.address, self.name, **options))
-
-
-@pytest.fixture
-def service(node):
-    with ExitStack() as stack:
-        yield Service(node, stack)
 
 
 async def echoes(request):

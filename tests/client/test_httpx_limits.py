@@ -2,20 +2,13 @@
 
 import asyncio
 import pickle
-from contextlib import ExitStack
 
 import httpx
 import pytest
 
 from raftreg.client import AsyncClient, plugins
 from tests.asynchronous import until
-from tests.client.test_http_transports import Service, echoes, hangs, hangs_in_the_body
-
-
-@pytest.fixture
-def service(node):
-    with ExitStack() as stack:
-        yield Service(node, stack)
+from tests.client.test_http_transports import echoes, hangs, hangs_in_the_body
 
 
 async def test_a_hanging_instance_cannot_take_all_connections_of_httpx(service, node):
