@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime, time
 from enum import Enum
 from pathlib import PurePath
-from typing import Annotated, Any, Final, NewType, Union, get_args, get_origin
+from typing import Annotated, Any, Final, NamedTuple, NewType, Union, get_args, get_origin
 
 import msgspec
 import msgspec.inspect
@@ -158,7 +158,10 @@ def _convert(value: Any, members: list[Any]) -> Any:
     """Convert a text or a part of a JSON value to the first of these types that accepts it."""
     if str in members and isinstance(value, str) and re.fullmatch(r"0\d+", value):
         return value  # As a number, a postal code or an account ID would lose its leading zeros.
-    for member in _without_models_that_drop_keys(value, members):
+    mismatches = _mismatches(value, members)
+    for member in members:
+        if any(member is mismatch.model for mismatch in mismatches):
+            continue
         if member is types.NoneType:
             if value is None or value in _NONE:
                 return None
@@ -171,26 +174,30 @@ def _convert(value: Any, members: list[Any]) -> Any:
         for reading in _readings(value) if isinstance(value, str) else [value]:
             with contextlib.suppress(ValueError, msgspec.ValidationError):
                 return _convert_reading(reading, member)
-    raise ValueError(f"expected {' or '.join(map(type_name, members))}")
+    reasons = "".join(f"; {type_name(model)} has no field {key}" for model, key in mismatches)
+    raise ValueError(f"expected {' or '.join(map(type_name, members))}{reasons}")
 
 
-def _without_models_that_drop_keys(value: Any, members: list[Any]) -> list[Any]:
-    """Remove each model of a union that would ignore a key which belongs to another of its models.
+class _Mismatch(NamedTuple):
+    """A model of a union, and a key that it would ignore."""
+
+    model: Any
+    key: str
+
+
+def _mismatches(value: Any, members: list[Any]) -> list[_Mismatch]:
+    """Return the models of a union that would ignore a key which belongs to another of its models.
 
     Models ignore unknown keys, so one whose fields all have defaults would accept any JSON object and lose its data.
     """
     if len(members) == 1:
-        return members
+        return []
     given = untyped(value.encode(errors="replace")) if isinstance(value, str) else value
     if not isinstance(given, dict):
-        return members
+        return []
     models = [(member, keys) for member in members if (keys := _json_keys(member)) is not None]
     known_keys = {key for _, keys in models for key in keys if key in given}
-    incomplete = [model for model, keys in models if not known_keys <= keys]
-    if models and len(incomplete) == len(models):
-        names = " or ".join(map(type_name, incomplete))
-        raise ValueError(f"expected {names}, but none has all of the fields {', '.join(sorted(known_keys))}")
-    return [member for member in members if member not in incomplete]
+    return [_Mismatch(model, min(known_keys - keys)) for model, keys in models if known_keys - keys]
 
 
 def _json_keys(hint: Any) -> frozenset[str] | None:

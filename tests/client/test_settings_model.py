@@ -684,4 +684,5 @@ def test_a_value_that_mixes_the_keys_of_two_models_is_rejected(define, caplog):
     settings = load(model, {"storage": '{"path": "data"}'})
     settings.update(entries({"storage": '{"path": "other", "bucket": "b"}'}))
     assert local(path="data") == settings.value.storage
-    assert "none has all of the fields bucket, path" in caplog.text
+    assert "has no field path" in caplog.text
+    assert "has no field bucket" in caplog.text
