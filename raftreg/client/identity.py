@@ -28,9 +28,10 @@ class Credentials(NamedTuple):
 
 
 class _Delegate(NamedTuple):
-    """A context, and the credentials that were loaded into it."""
+    """A context, and the credentials and ALPN protocols that were loaded into it."""
 
     credentials: Credentials
+    alpn: tuple[str, ...]
     context: ssl.SSLContext
 
 
@@ -81,19 +82,18 @@ class _FollowingContext(ssl.SSLContext):
             return self._owner._current()
         _check_ssl_is_unchanged()
         credentials = self.credentials()
+        alpn = self._alpn
         delegate = self._delegate
-        if delegate is None or delegate.credentials != credentials:
-            delegate = self._new_delegate(credentials)
+        if delegate is None or delegate.credentials != credentials or delegate.alpn != alpn:
+            delegate = self._new_delegate(credentials, alpn)
             self._delegate = delegate
         context = delegate.context
         context.check_hostname = self.check_hostname
         context.minimum_version = self.minimum_version
         context.maximum_version = self.maximum_version
-        if self._alpn:
-            ssl.SSLContext.set_alpn_protocols(context, self._alpn)
         return context
 
-    def _new_delegate(self, credentials: Credentials) -> _Delegate:
+    def _new_delegate(self, credentials: Credentials, alpn: tuple[str, ...]) -> _Delegate:
         from raftreg.tls.derived_ca import private_file
 
         context = _FollowingContext(self.protocol)
@@ -103,7 +103,10 @@ class _FollowingContext(ssl.SSLContext):
         # The ssl module loads a key only from a file.
         with private_file(credentials.leaf_pem) as path:
             context.load_cert_chain(path)
-        return _Delegate(credentials, context)
+        if alpn:
+            # Setting them again would free a list that another thread's handshake may be reading.
+            ssl.SSLContext.set_alpn_protocols(context, alpn)
+        return _Delegate(credentials, alpn, context)
 
 
 def _check_ssl_is_unchanged() -> None:
@@ -146,7 +149,8 @@ class MeshIdentity:
         self.service = check_name(plain_text(service))
         self._leaf_pem = ""
         self._roots_pem = ""
-        self._trust_domain = ""
+        # A new CA has another trust domain, but open connections keep the certificates of the previous one.
+        self._trust_domains: set[str] = set()
         self._rules: dict[str, bool] = {}  # by source, in lower case
         self._watches: WatchSupervisor | None = None
         self._states: list[WatchState] = []
@@ -174,7 +178,7 @@ class MeshIdentity:
     def peer_name(self, connection: Any) -> str | None:
         """Return the service at the other end of a TLS socket, or of an asyncio transport or stream writer.
 
-        Returns None unless the peer has a verified certificate of this trust domain.
+        Returns None unless the peer has a verified certificate of a CA that this identity has used.
         """
         if hasattr(connection, "get_extra_info"):
             certificate = connection.get_extra_info("peercert")
@@ -182,7 +186,7 @@ class MeshIdentity:
             certificate = connection.getpeercert() if hasattr(connection, "getpeercert") else None
         for kind, value in (certificate or {}).get("subjectAltName", ()):
             peer = parse_spiffe_id(value) if kind == "URI" else None
-            if peer is not None and peer.trust_domain == self._trust_domain:
+            if peer is not None and peer.trust_domain in self._trust_domains:
                 return peer.service
         return None
 
@@ -251,8 +255,8 @@ class MeshIdentity:
 
     def _take_roots(self, reply: Reply) -> None:
         roots = reply.json()
+        self._trust_domains.add(roots["TrustDomain"])
         self._roots_pem = "".join(root["RootCert"] for root in roots["Roots"])
-        self._trust_domain = roots["TrustDomain"]
 
     def _take_rules(self, reply: Reply) -> None:
         """Use the intentions in a response. Raises ClusterReplaced instead if they were lost with their cluster."""

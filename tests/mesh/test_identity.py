@@ -5,6 +5,8 @@ import json
 import os
 import ssl
 import urllib.request
+from contextlib import ExitStack, closing
+from http.client import HTTPSConnection
 from urllib.error import HTTPError, URLError
 
 import pytest
@@ -27,7 +29,7 @@ class MeshServer(WebServer):
 
     def respond(self, request):
         status = 200 if self.identity.allows(request.connection) else 403
-        return status, self.identity.peer_name(request.connection).encode(), {}
+        return status, str(self.identity.peer_name(request.connection)).encode(), {}
 
     def call(self, context):
         """Return the body, the status of an error, or "rejected" if the handshake fails."""
@@ -106,6 +108,18 @@ def test_a_setting_of_one_context_does_not_weaken_another(node):
         assert (server.call(lenient), server.call(strict)) == ("web", "rejected")
 
 
+def test_alpn_is_not_set_again_on_a_context_that_handshakes_use(node, monkeypatch):
+    changed = []
+    monkeypatch.setattr(ssl.SSLContext, "set_alpn_protocols", lambda context, _: changed.append(id(context)))
+    with Client(node.address) as registry:
+        context = registry.identity("web").client_context("db")
+        connections = []
+        for protocol in ("h2", "h2", "http/1.1", "http/1.1"):
+            context.set_alpn_protocols([protocol])
+            connections.append(context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO()))
+    assert changed == [id(connections[0].context), id(connections[2].context)]
+
+
 def test_contexts_follow_a_rotation_and_drop_a_revoked_root(node):
     with Client(node.address) as registry, MeshServer(registry.identity("db")) as server:
         context = registry.identity("web").client_context("db")
@@ -118,6 +132,37 @@ def test_contexts_follow_a_rotation_and_drop_a_revoked_root(node):
         wait_until(
             "the revocation", lambda: (server.call(context), server.call(outdated)) == ("web", "rejected")
         )
+
+
+def test_an_open_connection_follows_the_intentions_of_a_new_cluster():
+    def enable_mesh(node):
+        assert request(node.port, "PUT", CONFIGURATION, b"{}").status == 200
+        set_intentions(node, "db", web="allow")
+
+    def status(connection):
+        connection.request("GET", "/")
+        with connection.getresponse() as response:
+            response.read()
+            return response.status
+
+    with ExitStack() as first_cluster:
+        first = first_cluster.enter_context(DevNode())
+        enable_mesh(first)
+        with Client(first.address) as registry, MeshServer(registry.identity("db")) as server:
+            server.protocol_version = "HTTP/1.1"
+            with Client(first.address) as caller:
+                outdated = caller.identity("web").client_context("db")
+            with closing(HTTPSConnection(server.address, context=outdated, timeout=20)) as connection:
+                assert status(connection) == 200
+                old_roots = server.identity._credentials().roots_pem
+                first_cluster.close()
+                with DevNode(http=first.address) as second:
+                    enable_mesh(second)
+                    wait_until("the new CA", lambda: server.identity._credentials().roots_pem != old_roots)
+                    assert server.call(outdated) == "rejected"
+                    assert status(connection) == 200
+                    set_intentions(second, "db", web="deny")
+                    wait_until("the deny", lambda: status(connection) == 403)
 
 
 @pytest.mark.slow
