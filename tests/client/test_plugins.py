@@ -20,6 +20,7 @@ from raftreg.client.plugins import workers
 from raftreg.client.plugins.workers import Worker
 from raftreg.client.registration import AfterWorkerExit
 from raftreg.client.shutdown import GracefulShutdown
+from tests.client.scripts import run_script
 from tests.e2e.cluster import wait_until
 
 
@@ -385,3 +386,16 @@ async def test_a_cancelled_lifespan_says_that_its_registration_has_ended(port, c
         async with plugins.starlette.registered("cancelled-lifespan", port=port)(None):
             raise asyncio.CancelledError
     assert "no longer registers cancelled-lifespan" in caplog.text
+
+
+def test_a_new_worker_joins_its_server_on_a_full_disk(node, port):
+    program = f"""
+        import resource
+        from raftreg.client import plugins
+
+        resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0))  # Every write to a file fails, as on a full disk.
+        with socket.create_server(("127.0.0.1", {port})):
+            plugins.wsgi.registered(None, "full-disk", port={port}, drain=0)
+            print(len(Client().lookup("full-disk")))
+    """
+    assert "1" == run_script(node, program)

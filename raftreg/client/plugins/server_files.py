@@ -19,7 +19,7 @@ class ServerFiles:
     """A lock file for the workers of one instance, and a mark for each running master that has got past its start."""
 
     def __init__(self, service: str, port: int, address: str | None) -> None:
-        folder = Path(tempfile.gettempdir()) / f"raftreg-{os.getuid()}"
+        folder = _temporary_directory() / f"raftreg-{os.getuid()}"
         folder.mkdir(mode=0o700, exist_ok=True)
         if folder.stat().st_uid != os.getuid():
             raise PermissionError(f"{folder} belongs to another user: remove it, or set TMPDIR")
@@ -45,6 +45,17 @@ class ServerFiles:
                 pid, _, _start_time = mark.name.partition("-")
                 if pid.isdigit() and mark.name != _process_name(int(pid)):
                     mark.unlink(missing_ok=True)
+
+
+def _temporary_directory() -> Path:
+    """Return the same directory for all workers, also on a full disk.
+
+    `tempfile` tests each directory with a write, so it would then choose another one, or raise.
+    """
+    for directory in (os.environ.get("TMPDIR"), "/tmp"):
+        if directory and os.access(directory, os.W_OK | os.X_OK):
+            return Path(directory).absolute()
+    return Path(tempfile.gettempdir())
 
 
 def _master_pid() -> int | None:
