@@ -24,7 +24,7 @@ class DiskCache:
     def __init__(self, directory: str | Path | None, clock: Clock) -> None:
         self._directory = None if directory is None else Path(directory).expanduser()
         self._clock = clock
-        self._is_failing = False
+        self._failing: set[str] = set()  # the entries whose last write failed, so that each is logged once
 
     @property
     def is_used(self) -> bool:
@@ -37,11 +37,11 @@ class DiskCache:
             try:
                 await run_blocking(self._store, self._file(name), body)
             except OSError as error:
-                if not self._is_failing:
+                if name not in self._failing:
                     log.warning("cannot cache %s in %s: %s", name, self._directory, error.strerror)
-                self._is_failing = True
+                self._failing.add(name)
             else:
-                self._is_failing = False
+                self._failing.discard(name)
 
     async def load(self, name: str) -> tuple[bytes, float] | None:
         """Return a cached response and its age in seconds, or None."""
@@ -80,9 +80,14 @@ class DiskCache:
         # Another process or client may be writing the same entry.
         temporary = file.with_suffix(f".{os.getpid()}-{threading.get_ident()}")
         # Settings may be secrets.
-        with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as handle:
-            handle.write(body)
-        temporary.replace(file)
+        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+        try:
+            with open(descriptor, "wb") as handle:
+                handle.write(body)
+            temporary.replace(file)
+        except OSError:
+            temporary.unlink(missing_ok=True)
+            raise
 
     def _load(self, file: Path) -> tuple[bytes, float]:
         body = file.read_bytes()

@@ -1,4 +1,4 @@
-"""A file in `cache_dir` that is valid JSON, but not a valid response, is reported and ignored."""
+"""A file in `cache_dir` that is valid JSON, but not a valid response, is reported and ignored. So is a failed write."""
 
 import json
 import socket
@@ -6,8 +6,11 @@ import socket
 import pytest
 
 from raftreg.client import AsyncClient, Unavailable
+from raftreg.client.disk_cache import DiskCache
+from raftreg.clock import SystemClock
 from tests.asynchronous import until
 from tests.client.following import Pool, logged
+from tests.client.scripts import run_script
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("short_waits")]
 
@@ -57,3 +60,26 @@ async def test_lookup_ignores_an_edited_cache_file(node, tmp_path, caplog):
             with pytest.raises(Unavailable):
                 await registry.lookup("consul")
     assert logged(caplog, "WARNING", "is damaged")
+
+
+def test_a_failed_write_leaves_no_file(node, tmp_path):
+    program = f"""
+        import logging, resource
+
+        logging.disable()
+        resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0))  # Every write to a file fails, as on a full disk.
+        with Client(cache_dir={str(tmp_path)!r}) as registry:
+            registry.lookup("uncached")
+            wait_for(lambda: registry._client._lookups._watched["uncached"].watch._has_written)
+    """
+    run_script(node, program)
+    assert [] == list(tmp_path.iterdir())
+
+
+async def test_a_failing_entry_is_logged_once_while_others_succeed(tmp_path, caplog):
+    cache = DiskCache(tmp_path, SystemClock())
+    cache._file("failing").mkdir()
+    for _ in range(3):
+        await cache.store("failing", b"[]")
+        await cache.store("working", b"[]")
+    assert 1 == caplog.text.count("cannot cache failing")
