@@ -142,9 +142,19 @@ async def _exchange(cluster: trio.Trio) -> dict[str, Registry]:
     for registry in registries.values():
         registry.consensus.status = partial(replace, registry.consensus.status(), peers=peers)
         registry.on_leader_call(STATS_CALL, ClusterDuty(registry).on_figures)
-    for _ in range(2):
+    # Two rounds are usually enough. But a report that the machine delays looks newer than it is, until the next round.
+    for _ in range(10):
         await asyncio.gather(*(QuotaDuty(registry).step() for registry in registries.values()))
-    return registries
+        first, *others = map(_known_limits, registries.values())
+        if all(other == first for other in others):
+            return registries
+    raise AssertionError("The nodes do not agree on their quotas.")
+
+
+def _known_limits(registry: Registry) -> dict[str, tuple[int | None, bool]]:
+    return {
+        name: (limit, is_disk_low) for name, (limit, is_disk_low, _age_s) in registry.quota.reports().items()
+    }
 
 
 @async_test(trio.run)
