@@ -417,3 +417,17 @@ def _user_timeouts_ms(port):
             finally:
                 connection.detach()
     return timeouts
+
+
+async def test_calls_bypass_a_proxy_if_the_network_of_their_instance_is_exempt(node, monkeypatch):
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        monkeypatch.setenv("grpc_proxy", f"http://127.0.0.1:{refusing.getsockname()[1]}")
+        monkeypatch.setenv("no_grpc_proxy", "127.0.0.0/8")
+        async with (
+            greeter(b"direct") as port,
+            AsyncClient(node.address) as registry,
+            plugins.grpc.channel("direct-greeter", registry=registry) as channel,
+        ):
+            node.register("direct-greeter", port)
+            assert b"direct" == await channel.unary_unary("/shop.Greeter/Greet")(b"", timeout=5)
