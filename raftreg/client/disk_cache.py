@@ -1,5 +1,6 @@
 """Stores responses on disk, so that a program can start while no node is reachable."""
 
+import asyncio
 import contextlib
 import hashlib
 import json
@@ -25,6 +26,8 @@ class DiskCache:
         self._directory = None if directory is None else Path(directory).expanduser()
         self._clock = clock
         self._failing: set[str] = set()  # the entries whose last write failed, so that each is logged once
+        self._turns = asyncio.Lock()
+        self._loop: asyncio.AbstractEventLoop | None = None  # the one that `_turns` belongs to
 
     @property
     def is_used(self) -> bool:
@@ -34,6 +37,7 @@ class DiskCache:
     async def store(self, name: str, body: bytes) -> None:
         """Write a response, or touch its file if it is unchanged. I/O errors are only logged."""
         if self._directory is not None:
+            await self._wait_for_turn()
             try:
                 await run_blocking(self._store, self._file(name), body)
             except OSError as error:
@@ -61,6 +65,19 @@ class DiskCache:
     def report_damage(self, name: str) -> None:
         """Log that an entry cannot be used."""
         log.warning("%s is damaged in %s, and not used", name, self._directory)
+
+    async def _wait_for_turn(self) -> None:
+        """Let only one write begin in each iteration of the event loop.
+
+        Starting its thread blocks the loop while other threads have the GIL. The responses of all watches arrive
+        together, so their writes would hold up heartbeats and the renewals of locks for seconds.
+        """
+        loop = asyncio.get_running_loop()
+        if self._loop is not loop:  # The client has moved, or this is a forked child.
+            self._turns = asyncio.Lock()
+            self._loop = loop
+        async with self._turns:
+            await asyncio.sleep(0)
 
     def _file(self, name: str) -> Path:
         """Return the path for a cache key, which may contain any character."""

@@ -1,5 +1,6 @@
 """A file in `cache_dir` that is valid JSON, but not a valid response, is reported and ignored. So is a failed write."""
 
+import asyncio
 import json
 import socket
 
@@ -7,6 +8,7 @@ import pytest
 
 from raftreg.client import AsyncClient, Unavailable
 from raftreg.client.disk_cache import DiskCache
+from raftreg.client.threads import ThreadGroup
 from raftreg.clock import SystemClock
 from tests.asynchronous import until
 from tests.client.following import Pool, logged
@@ -83,3 +85,20 @@ async def test_a_failing_entry_is_logged_once_while_others_succeed(tmp_path, cap
         await cache.store("failing", b"[]")
         await cache.store("working", b"[]")
     assert 1 == caplog.text.count("cannot cache failing")
+
+
+async def test_simultaneous_writes_let_the_event_loop_run_between_them(tmp_path, monkeypatch):
+    """Starting a thread blocks the loop, for a long time if the application's threads are busy."""
+    loop = asyncio.get_running_loop()
+    start = ThreadGroup.start
+    steps = []
+
+    def start_and_record(group, function, name):
+        steps.append("thread")
+        loop.call_soon(steps.append, "loop")
+        start(group, function, name)
+
+    monkeypatch.setattr(ThreadGroup, "start", start_and_record)
+    cache = DiskCache(tmp_path, SystemClock())
+    await asyncio.gather(*(cache.store(f"service {number}", b"[]") for number in range(5)))
+    assert ["thread", "loop"] * 5 == steps
