@@ -328,8 +328,9 @@ class AsyncClient:
         under: str | None = None,
         values: bool = False,
     ) -> AsyncIterator[RegistryChange]:
-        """Yield each change after index `since` (default: from now on), without gaps across failovers.
+        """Yield each change after index `since`, without gaps across failovers.
 
+        Without `since`, the stream starts when the iteration does, and not at this call.
         `kind` is node, service, check, key, session, event, query, config, rule or rollout. `under` selects keys by
         prefix, and `values` includes their values. Raises TooOld if `since` is older than the event buffer.
         """
