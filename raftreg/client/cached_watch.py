@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -17,13 +18,16 @@ from raftreg.client.transport import Requests
 from raftreg.client.watch import Wakeup
 from raftreg.errors import RaftregError
 
+log = logging.getLogger("raftreg.client")
+
 T = TypeVar("T")
 
 _FALLBACK_S: Final = 0.5  # wait for a node this long before using old data
 # The same for a first read that should be current. It stays short, because a server may be waiting for its worker.
 _SLOW_NODE_S: Final = 2.0
 _FIRST_WRITE_S: Final = 0.5  # a slow disk delays the first result no longer than this
-_STUCK_S: Final = 15.0  # report the application's code or the disk if it holds up a watch for this long
+_STUCK_S: Final = 15.0  # report the application's code or the disk if it takes this long
+_WRITE_STUCK: Final = "The %s is not yet stored in `cache_dir`. Check that disk, and this program's load."
 _VALIDATION_STUCK: Final = (
     "The model's validation does not return. Make sure that it cannot block, "
     "and that it does not import a module whose own import is calling `config`."
@@ -89,16 +93,24 @@ class CachedWatch:
             # The parent process may have forked before the callback had handled the current value.
             if subscription._is_inherited:
                 subscription._notify()
-        latest_when_sent = self._latest
-        # Each iteration sends a query. `refresh` may accept a newer response while that query is in flight.
-        async for reply in responses(self._requests, self._rows.request, self.state):
-            await self._accept(reply, latest_when_sent=latest_when_sent)
-            with self._reporting_if_stuck("A write to `cache_dir` does not finish. Check that disk."):
-                await self._store()
-            for subscription in list(self._subscriptions):
-                subscription._notify_again_if_missed()
-                subscription._warn_if_stuck(_STUCK_S)
+        # Queries do not wait for the disk cache, because on a busy event loop a write waits seconds for its turn.
+        needs_write = asyncio.Event()
+        writer = asyncio.create_task(self._store_whenever(needs_write), name="raftreg: cache_dir")
+        try:
             latest_when_sent = self._latest
+            # Each iteration sends a query. `refresh` may accept a newer response while that query is in flight.
+            async for reply in responses(self._requests, self._rows.request, self.state):
+                await self._accept(reply, latest_when_sent=latest_when_sent)
+                if writer.done():
+                    writer.result()  # raises its error, which restarts the watch
+                needs_write.set()
+                for subscription in list(self._subscriptions):
+                    subscription._notify_again_if_missed()
+                    subscription._warn_if_stuck(_STUCK_S)
+                latest_when_sent = self._latest
+        finally:
+            if not writer.get_loop().is_closed():
+                writer.cancel()
 
     async def stop(self) -> None:
         """End the watch, its iterators and its subscriptions."""
@@ -316,6 +328,16 @@ class CachedWatch:
         body, _age_s = stored
         cluster_id = json.loads(body)
         return cluster_id if isinstance(cluster_id, str) else ""
+
+    async def _store_whenever(self, needs_write: asyncio.Event) -> None:
+        loop = asyncio.get_running_loop()
+        while await needs_write.wait():
+            needs_write.clear()
+            timer = loop.call_later(_STUCK_S, log.warning, _WRITE_STUCK, self.state.subject)
+            try:
+                await self._store()
+            finally:
+                timer.cancel()
 
     async def _store(self) -> None:
         """Write the rows in use to the disk cache."""

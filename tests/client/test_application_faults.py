@@ -66,7 +66,8 @@ def test_validator_that_hangs_is_reported(node, monkeypatch, caplog, release):
         settings = registry.config("hanging/", Hanging)
         registry.kv.put("hanging/size", "1")
         eventually(lambda: "validation" in str(registry.health().watches[0].error))
-        assert logged(caplog, "WARNING", "validation")
+        eventually(lambda: logged(caplog, "WARNING", "validation"))
+        assert not registry.health().ok
         release.set()
         eventually(lambda: registry.health().ok and settings.value.size == 1)
 
@@ -77,9 +78,21 @@ def test_disk_cache_that_hangs_is_reported(node, monkeypatch, caplog, tmp_path, 
     with Client(node.address, cache_dir=tmp_path) as registry:
         registry.lookup("slow-disk")
         eventually(lambda: logged(caplog, "WARNING", "`cache_dir`"))
+        assert registry.health().ok
         release.set()
-        eventually(lambda: registry.health().ok)
-    assert logged(caplog, "INFO", "has recovered")
+
+
+async def test_watch_does_not_wait_for_the_disk_cache(node, monkeypatch, tmp_path):
+    """On a busy event loop, a write waits for those of all other watches."""
+    turn = asyncio.Event()
+    monkeypatch.setattr("raftreg.client.disk_cache.DiskCache._wait_for_turn", lambda _: turn.wait())
+    async with AsyncClient(node.address, cache_dir=tmp_path) as registry:
+        settings = await registry.config("queued/", Pool)
+        await registry.kv.put("queued/size", "1")
+        await until(lambda: settings.value.size == 1)
+        assert [] == list(tmp_path.iterdir())
+        turn.set()
+        await until(lambda: any(b"MQ==" in file.read_bytes() for file in tmp_path.glob("config-*.json")))
 
 
 def test_callback_that_hangs_is_reported_once(node, monkeypatch, caplog, release):
