@@ -23,7 +23,8 @@ class DiskCache:
     """Stores one file per response. Its modification time is when a node last confirmed the response."""
 
     def __init__(self, directory: str | Path | None, clock: Clock) -> None:
-        self._directory = None if directory is None else Path(directory).expanduser()
+        # The program may change its directory later.
+        self._directory = None if directory is None else Path(directory).expanduser().absolute()
         self._clock = clock
         self._failing: set[str] = set()  # the entries whose last write failed, so that each is logged once
         self._turns = asyncio.Lock()

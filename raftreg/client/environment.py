@@ -247,19 +247,21 @@ class _TokenFile:
 
     def __init__(self, name: str) -> None:
         self._name = name
+        # The program may change its directory later.
+        self._path = Path(name) if name.startswith("~") else Path(name).absolute()
         self._token = ""
 
     def __call__(self) -> str:
-        text = _read(self._name)
+        text = _read(self._path, self._name)
         # A file that is rewritten in place, as by a shell's `>`, is empty until the new token is there.
         if text or not self._token:
             self._token = _valid_token(text, self._name)
         return self._token
 
 
-def _read(name: str) -> str:
+def _read(path: Path, name: str) -> str:
     try:
-        content = Path(name).expanduser().read_bytes()
+        content = path.expanduser().read_bytes()
     except (OSError, RuntimeError) as error:
         why = getattr(error, "strerror", None) or error
         # The name may be the token itself, by mistake.

@@ -111,3 +111,11 @@ async def test_waiting_lock_recovers_only_once_its_token_file_is_back(node, tmp_
             await until(lambda: logged(caplog, "INFO", "has recovered"))
         with pytest.raises(RuntimeError, match="was closed"):
             await waiting
+
+
+def test_relative_token_file_is_found_after_a_change_of_directory(tmp_path, monkeypatch):
+    (tmp_path / "token").write_text("secret")
+    monkeypatch.chdir(tmp_path)
+    token = token_source(None, {"RAFTREG_HTTP_TOKEN_FILE": "token"})
+    monkeypatch.chdir(tmp_path.parent)
+    assert "secret" == token()

@@ -102,3 +102,12 @@ async def test_simultaneous_writes_let_the_event_loop_run_between_them(tmp_path,
     cache = DiskCache(tmp_path, SystemClock())
     await asyncio.gather(*(cache.store(f"service {number}", b"[]") for number in range(5)))
     assert ["thread", "loop"] * 5 == steps
+
+
+async def test_relative_cache_dir_stays_in_place_after_a_change_of_directory(tmp_path, monkeypatch):
+    (tmp_path / "job").mkdir()
+    monkeypatch.chdir(tmp_path)
+    cache = DiskCache("cache", SystemClock())
+    monkeypatch.chdir(tmp_path / "job")
+    await cache.store("config", b"[]")
+    assert [tmp_path / "cache"] == [file.parent for file in tmp_path.rglob("*.json")]
