@@ -6,6 +6,7 @@ A picker receives the candidate instances, in a stable order, and this program's
 import hashlib
 import itertools
 import math
+import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
@@ -128,7 +129,8 @@ class Calls:
 
         With one counter for the service, two alternating tags would each see only every second value.
         """
-        key = hash(tuple([(one.address, one.port, one.id) for one in instances]))
+        # Forked children would all continue at the parent's turn, and short-lived ones would call a single instance.
+        key = hash((os.getpid(), *[(one.address, one.port, one.id) for one in instances]))
         rotation = self._rotations.get(key)
         if rotation is None:
             if len(self._rotations) >= _ROTATIONS_MAX:

@@ -1,6 +1,9 @@
 """Pickers choose among healthy instances, and calls that failed count against them."""
 
+import copy
+import itertools
 from collections import Counter
+from functools import partial
 from random import Random
 
 import pytest
@@ -89,6 +92,18 @@ def test_at_most_half_of_the_instances_are_ejected(calls):
 def test_round_robin_reaches_all_instances_of_alternating_tags(calls):
     picks = Counter(round_robin(tagged, calls).port for _ in range(10) for tagged in (ONES[:2], ONES[2:]))
     assert {1: 5, 2: 5, 3: 5, 4: 5} == picks
+
+
+def test_round_robin_starts_anywhere_in_forked_children(calls, monkeypatch):
+    round_robin(ONES, calls)
+    first_picks = set()
+    for pid in range(1, 41):
+        inherited = copy.copy(calls)
+        inherited._rotations = {key: itertools.count() for key in calls._rotations}
+        with monkeypatch.context() as child:
+            child.setattr("os.getpid", partial(int, pid))
+            first_picks.add(round_robin(ONES, inherited).port)
+    assert {1, 2, 3, 4} == first_picks
 
 
 def test_a_burst_of_failures_causes_one_ejection(calls):
