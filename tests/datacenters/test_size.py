@@ -121,8 +121,9 @@ async def test_streams_share_the_time_of_an_event_loop_iteration(tmp_path, monke
         await receive(b"complete")
         wakeups.clear()
         await asyncio.gather(receive(b"changed"), dc2.register("changed"))
+        most_wakeups = max(wakeups.values())  # Now, because `iteration` stands still while the streams close.
         for _, writer in streams:
             writer.close()
     # The counter advances in the middle of an iteration, so it may cover parts of two.
     assert max(steps.values()) <= 2 * REQUESTS
-    assert max(wakeups.values()) < len(streams)
+    assert most_wakeups < len(streams)
