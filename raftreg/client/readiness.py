@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from typing import Final
 
+from raftreg.client.loop_thread import is_on_shared_loop
 from raftreg.client.threads import DaemonExecutor, application_threads
 
 log = logging.getLogger("raftreg.client")
@@ -14,6 +15,7 @@ log = logging.getLogger("raftreg.client")
 # A stuck call is first abandoned after this many timeouts, which make up one TTL.
 _BACKOFF_TIMEOUTS: Final = 3
 _BACKOFF_MAX_S: Final = 300.0  # the longest that stuck calls delay the recovery from an outage
+_NOT_SYNCHRONOUS: Final = "`ready` must be a synchronous function here. For `async def`, use AsyncClient."
 
 ReadyFunction = Callable[[], bool | Awaitable[bool]]
 
@@ -21,7 +23,7 @@ ReadyFunction = Callable[[], bool | Awaitable[bool]]
 def check_synchronous(ready: ReadyFunction | None) -> None:
     """Raise TypeError for a function that would have to run on the background loop, and could block it."""
     if inspect.iscoroutinefunction(ready):
-        raise TypeError("`ready` must be a synchronous function here. For `async def`, use AsyncClient.")
+        raise TypeError(_NOT_SYNCHRONOUS)
 
 
 def _call_in_thread(ready: ReadyFunction) -> bool | Awaitable[bool]:
@@ -110,6 +112,9 @@ class Readiness:
         executor = DaemonExecutor(application_threads, raises_at_task_limit=True)
         self._thread_call = executor.submit(_call_in_thread, ready)
         result = await asyncio.wrap_future(self._thread_call)
+        if inspect.iscoroutine(result) and is_on_shared_loop():  # A lambda has hidden the `async def`.
+            result.close()
+            raise TypeError(_NOT_SYNCHRONOUS)
         return bool(await result if inspect.isawaitable(result) else result)
 
     def _fail(self, problem: str, error: BaseException | None) -> None:

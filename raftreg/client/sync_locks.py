@@ -9,22 +9,34 @@ import weakref
 from collections.abc import Callable
 from contextlib import ContextDecorator
 from contextvars import ContextVar
-from functools import partial
+from functools import partial, wraps
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
 from raftreg.client.blocks import LoopBlock
 from raftreg.client.locks import Lock, Turns, reentry_error
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
+_RUNS_LATER: Final = "An `async def` function would run after the lock is released. Use `AsyncClient`."
 
-def check_runs_when_called(function: Callable[..., object]) -> None:
-    """Raise TypeError for a function whose body a lock around the call would not protect."""
+
+def require_runs_when_called(function: Function) -> Function:
+    """Raise TypeError, now or at its call, for a function whose body a lock around the call would not protect."""
     if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
-        raise TypeError("An `async def` function would run after the lock is released. Use `AsyncClient`.")
+        raise TypeError(_RUNS_LATER)
     if inspect.isgeneratorfunction(function):
         raise TypeError("A generator would run after the lock is released. Take the lock in its body.")
+
+    @wraps(function)
+    def call(*arguments: object, **named: object) -> object:
+        result = function(*arguments, **named)
+        if inspect.iscoroutine(result):  # Another decorator has hidden the `async def`.
+            result.close()
+            raise TypeError(_RUNS_LATER)
+        return result
+
+    return cast(Function, call)
 
 
 class _Block(NamedTuple):
@@ -73,8 +85,7 @@ class BlockingLock(ContextDecorator):
 
     def __call__(self, function: Function) -> Function:
         """Decorate a function, so that each call holds the lock."""
-        check_runs_when_called(function)
-        return super().__call__(function)
+        return super().__call__(require_runs_when_called(function))
 
     def __enter__(self) -> Lock:
         exit_method = self._take_exit_method()

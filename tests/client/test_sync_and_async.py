@@ -317,3 +317,28 @@ def test_a_custom_policy_that_finds_nothing_fails_the_request(node):
 )
 def test_the_text_of_a_response_follows_its_charset(content_type, encoding):
     assert "café" == Fetched(200, {"Content-Type": content_type}, "café".encode(encoding)).text
+
+
+@pytest.mark.parametrize("method", ["lock", "leader"])
+def test_lock_rejects_a_coroutine_function_behind_another_decorator(node, method):
+    def decorated():
+        return asyncio.sleep(0)
+
+    with Client(node.address) as registry:
+        with pytest.raises(TypeError, match="after the lock is released"):
+            getattr(registry, method)(f"hidden/{method}")(decorated)()
+        assert registry.kv.get(f"hidden/{method}") is None
+
+
+def test_coroutine_from_ready_does_not_run_on_the_background_loop(node):
+    calls = []
+
+    async def check(name):
+        calls.append(name)
+        return True
+
+    with socket.create_server(("127.0.0.1", 0)) as server, Client(node.address) as registry:
+        port = server.getsockname()[1]
+        with registry.registered("hidden-ready", port=port, drain=0, ready=lambda: check("database")):
+            assert ["critical"] == [instance.status for instance in registry.lookup("hidden-ready").all]
+    assert [] == calls
