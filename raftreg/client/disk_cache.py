@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
+from raftreg.client.environment import anchored_path
 from raftreg.client.watch import run_blocking
 from raftreg.clock import Clock
 
@@ -23,8 +24,7 @@ class DiskCache:
     """Stores one file per response. Its modification time is when a node last confirmed the response."""
 
     def __init__(self, directory: str | Path | None, clock: Clock) -> None:
-        # The program may change its directory later.
-        self._directory = None if directory is None else Path(directory).expanduser().absolute()
+        self._directory = None if directory is None else anchored_path(directory)
         self._clock = clock
         self._failing: set[str] = set()  # the entries whose last write failed, so that each is logged once
         self._turns = asyncio.Lock()

@@ -22,7 +22,8 @@ HTTPS_PORT: Final = 8501
 _PORTS: Final = {"": 0, "http": 80, "https": 443}  # by scheme
 _BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
 # In the order in which `client_tls` takes them.
-TLS_VARIABLES: Final = ("CACERT", "CAPATH", "CLIENT_CERT", "CLIENT_KEY", "TLS_SERVER_NAME")
+_TLS_FILE_VARIABLES: Final = ("CACERT", "CAPATH", "CLIENT_CERT", "CLIENT_KEY")
+TLS_VARIABLES: Final = (*_TLS_FILE_VARIABLES, "TLS_SERVER_NAME")
 
 
 def _log_warning(message: str, *arguments: object) -> None:
@@ -40,6 +41,15 @@ def _log_recovery(message: str) -> None:
 def find_variable(name: str, environ: Mapping[str, str]) -> str | None:
     """Return the value of RAFTREG_<name> or CONSUL_<name>, or None if both are unset or empty."""
     return environ.get(f"RAFTREG_{name}") or environ.get(f"CONSUL_{name}") or None
+
+
+def anchored_path(name: str | Path) -> Path:
+    """Return a path that names the same file after the program has changed its directory."""
+    path = Path(os.path.expanduser(name))
+    try:
+        return path.absolute()
+    except FileNotFoundError:  # The directory was deleted. The first use of the path reports that.
+        return path
 
 
 def wants_https(environ: Mapping[str, str]) -> bool:
@@ -97,7 +107,7 @@ class ReloadingTls:
 
     def _file_versions(self) -> list[object]:
         versions: list[object] = []
-        for variable in ("CACERT", "CAPATH", "CLIENT_CERT", "CLIENT_KEY"):
+        for variable in _TLS_FILE_VARIABLES:
             if name := self._given.get(variable) or find_variable(variable, self._environ):
                 files = sorted(Path(name).rglob("*")) if variable == "CAPATH" else [Path(name)]
                 versions += map(_file_version, files)
@@ -113,9 +123,8 @@ def tls_source(
     """Return the TLS settings for a client's arguments. Raises ConfigError if a given file is unusable."""
     # A certificate must not be paired with another one's key from the environment.
     files = {"CACERT": ca_file, "CLIENT_CERT": client_cert, "CLIENT_KEY": client_key or client_cert}
-    # The program may change its directory later.
-    given = {variable: str(Path(file).expanduser().absolute()) for variable, file in files.items() if file}
-    source = ReloadingTls(os.environ, given)
+    given = {variable: str(anchored_path(file)) for variable, file in files.items() if file}
+    source = ReloadingTls(os.environ, _anchored_tls_variables() | given)
     if given:
         if not any(url.startswith("https:") for url in urls):
             raise ConfigError(
@@ -123,6 +132,16 @@ def tls_source(
             )
         source()
     return source
+
+
+def _anchored_tls_variables() -> dict[str, str]:
+    """Return absolute paths for the environment variables that have relative ones."""
+    anchored = {}
+    for variable in _TLS_FILE_VARIABLES:
+        name = find_variable(variable, os.environ)
+        if name and not os.path.isabs(name):
+            anchored[variable] = str(anchored_path(name))
+    return anchored
 
 
 def _file_version(file: Path) -> tuple[int, int, int] | None:
@@ -247,8 +266,7 @@ class _TokenFile:
 
     def __init__(self, name: str) -> None:
         self._name = name
-        # The program may change its directory later.
-        self._path = Path(name) if name.startswith("~") else Path(name).absolute()
+        self._path = anchored_path(name)
         self._token = ""
 
     def __call__(self) -> str:
@@ -261,11 +279,10 @@ class _TokenFile:
 
 def _read(path: Path, name: str) -> str:
     try:
-        content = path.expanduser().read_bytes()
-    except (OSError, RuntimeError) as error:
-        why = getattr(error, "strerror", None) or error
+        content = path.read_bytes()
+    except OSError as error:
         # The name may be the token itself, by mistake.
-        raise ConfigError(f"{masked(name)} cannot be read: {why}") from None
+        raise ConfigError(f"{masked(name)} cannot be read: {error.strerror}") from None
     # Windows editors add a byte order mark, and PowerShell writes UTF-16.
     is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     return content.decode("utf-16" if is_utf16 else "utf-8-sig", "replace")

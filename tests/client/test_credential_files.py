@@ -8,7 +8,7 @@ import pytest
 
 from raftreg.cli.environment import find_token
 from raftreg.client import AsyncClient, Client, Unavailable
-from raftreg.client.environment import ReloadingTls, token_source
+from raftreg.client.environment import ReloadingTls, tls_source, token_source
 from raftreg.errors import ConfigError
 from tests.asynchronous import until
 from tests.certificates import Authority
@@ -119,3 +119,12 @@ def test_relative_token_file_is_found_after_a_change_of_directory(tmp_path, monk
     token = token_source(None, {"RAFTREG_HTTP_TOKEN_FILE": "token"})
     monkeypatch.chdir(tmp_path.parent)
     assert "secret" == token()
+
+
+def test_relative_ca_file_in_the_environment_is_found_after_a_change_of_directory(tmp_path, monkeypatch):
+    certificate = Authority(tmp_path).files.certificate
+    monkeypatch.chdir(certificate.parent)
+    monkeypatch.setenv("RAFTREG_CACERT", certificate.name)
+    current = tls_source(["https://127.0.0.1:1"], None, None, None)
+    monkeypatch.chdir(certificate.parent.parent)
+    assert 1 == len(current().context.get_ca_certs())

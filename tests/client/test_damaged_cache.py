@@ -111,3 +111,10 @@ async def test_relative_cache_dir_stays_in_place_after_a_change_of_directory(tmp
     monkeypatch.chdir(tmp_path / "job")
     await cache.store("config", b"[]")
     assert [tmp_path / "cache"] == [file.parent for file in tmp_path.rglob("*.json")]
+
+
+async def test_relative_cache_dir_in_a_deleted_directory_only_warns(tmp_path, monkeypatch, caplog):
+    monkeypatch.chdir(tmp_path)
+    tmp_path.rmdir()
+    await DiskCache("cache", SystemClock()).store("config", b"[]")
+    assert "cannot cache config in cache" in caplog.text
