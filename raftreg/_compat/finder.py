@@ -27,8 +27,10 @@ _Place = tuple[str, str]
 
 @cache
 def _table() -> str:
-    with open(os.path.join(_HERE, "names.txt"), encoding="utf-8") as file:
-        return "\n" + file.read()
+    # Unlike `open`, the module's loader can read from a zip archive too.
+    loader: Any = __spec__.loader
+    content: bytes = loader.get_data(os.path.join(_HERE, "names.txt"))
+    return "\n" + "\n".join(content.decode().splitlines())
 
 
 def _is_listed(module: str) -> bool:

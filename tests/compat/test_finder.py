@@ -119,3 +119,14 @@ def test_old_paths_resolve(root, case):
     command = [sys.executable, "-S", "-c", PROGRAMS[case]]
     done = subprocess.run(command, cwd=root, env={}, capture_output=True, text=True, check=False)
     assert (0, "") == (done.returncode, done.stderr)
+
+
+def test_client_can_be_imported_from_a_zip_archive(tmp_path):
+    """zipapp and Spark's `--py-files` do not unpack the table."""
+    archive = shutil.make_archive(tmp_path / "app", "zip", Path(raftreg.__file__).parents[1], "raftreg")
+    command = [sys.executable, "-c", "from raftreg.client import Client, plugins; print(plugins.__file__)"]
+    done = subprocess.run(
+        command, cwd=tmp_path, env={"PYTHONPATH": archive}, capture_output=True, text=True, check=False
+    )
+    assert "" == done.stderr
+    assert done.stdout.startswith(archive)
