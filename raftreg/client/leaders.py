@@ -10,7 +10,7 @@ from typing import Any, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
 from raftreg.client.errors import LockLost
 from raftreg.client.locks import Lock
-from raftreg.client.sync_locks import BlockingLock, require_runs_when_called
+from raftreg.client.sync_locks import BlockingLock, as_lockable
 
 log = logging.getLogger("raftreg.client")
 
@@ -152,7 +152,7 @@ def _losses(error: Exception) -> list[LockLost]:
 
 def blocking_leader(function: Callable[P, T], key: str, new_lock: Callable[[], Lock]) -> LeaderFunction[P, T]:
     """Return the decorated function for `Client.leader`."""
-    function = require_runs_when_called(function)
+    function = as_lockable(function)
     leadership = Leadership(key)
 
     @functools.wraps(function)

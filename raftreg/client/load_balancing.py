@@ -129,8 +129,10 @@ class Calls:
 
         With one counter for the service, two alternating tags would each see only every second value.
         """
-        # Forked children would all continue at the parent's turn, and short-lived ones would call a single instance.
-        key = hash((os.getpid(), *[(one.address, one.port, one.id) for one in instances]))
+        places = tuple(map(_place, instances))
+        # Without the process ID, forked children would all continue at the parent's turn, and short-lived ones would
+        # call a single instance.
+        key = hash((os.getpid(), places))
         rotation = self._rotations.get(key)
         if rotation is None:
             if len(self._rotations) >= _ROTATIONS_MAX:

@@ -197,7 +197,11 @@ def _mismatches(value: Any, members: list[Any]) -> list[_Mismatch]:
         return []
     models = [(member, keys) for member in members if (keys := _json_keys(member)) is not None]
     known_keys = {key for _, keys in models for key in keys if key in given}
-    return [_Mismatch(model, min(known_keys - keys)) for model, keys in models if known_keys - keys]
+    mismatches = []
+    for model, keys in models:
+        if ignored_keys := known_keys - keys:
+            mismatches.append(_Mismatch(model, min(ignored_keys)))  # One key is enough for the message.
+    return mismatches
 
 
 def _json_keys(hint: Any) -> frozenset[str] | None:

@@ -21,8 +21,11 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 _RUNS_LATER: Final = "An `async def` function would run after the lock is released. Use `AsyncClient`."
 
 
-def require_runs_when_called(function: Function) -> Function:
-    """Raise TypeError, now or at its call, for a function whose body a lock around the call would not protect."""
+def as_lockable(function: Function) -> Function:
+    """Wrap a function that is to be called under a lock.
+
+    Raises TypeError if its body would run only after the call. The wrapper raises it if only the result shows that.
+    """
     if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(_RUNS_LATER)
     if inspect.isgeneratorfunction(function):
@@ -85,7 +88,7 @@ class BlockingLock(ContextDecorator):
 
     def __call__(self, function: Function) -> Function:
         """Decorate a function, so that each call holds the lock."""
-        return super().__call__(require_runs_when_called(function))
+        return super().__call__(as_lockable(function))
 
     def __enter__(self) -> Lock:
         exit_method = self._take_exit_method()
