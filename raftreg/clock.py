@@ -32,6 +32,8 @@ def with_rests(pieces: Iterable[T]) -> Iterator[T]:
 
 stopwatch = time.perf_counter  # high-resolution seconds, for measuring how long the event loop was blocked
 cpu_stopwatch = time.thread_time  # the same in CPU time, which does not count while other processes run
+# The clock of `time.monotonic`, which has another name on macOS. Tools such as freezegun do not replace this function.
+unpatched_monotonic = partial(time.clock_gettime, getattr(time, "CLOCK_UPTIME_RAW", time.CLOCK_MONOTONIC))
 
 
 class Clock(Protocol):

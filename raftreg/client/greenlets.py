@@ -8,6 +8,8 @@ import threading
 from contextlib import suppress
 from typing import Final
 
+from raftreg.clock import unpatched_monotonic
+
 _HUB_TIMER_S: Final = 60.0  # Without a pending timer, gevent takes a wait for another thread for a deadlock.
 
 
@@ -60,6 +62,10 @@ class GeventAwareLoop(asyncio.SelectorEventLoop):
     """An event loop that can begin in a thread, and continue in a greenlet once gevent has patched."""
 
     _selector: selectors.BaseSelector  # asyncio's own attribute, for which it has no public API
+
+    def time(self) -> float:
+        """Avoid `time.monotonic`. If an application's test freezes it, no timeout or pause would ever end."""
+        return unpatched_monotonic()
 
     def run_in_greenlet(self) -> None:
         """Like `run_forever`, but pass the exceptions of signal handlers to the main greenlet, and keep running."""

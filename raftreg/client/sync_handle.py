@@ -24,9 +24,10 @@ _CHILD_SETUP_S: Final = 1.0
 class ClientHandle:
     """Shared by a `Client` and its results. The client is closed when the last of them is dropped."""
 
+    _loop_thread: LoopThread | None = None  # `__del__` also runs for a copy that has failed halfway.
+
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
-        self._loop_thread: LoopThread | None = None
         self._restarted_at: float | None = None  # set from the restart after a fork until the data is current
         # The loop refers to the watches, so a strong reference from them would keep this handle alive.
         reference = weakref.ref(self)

@@ -342,3 +342,36 @@ def test_coroutine_from_ready_does_not_run_on_the_background_loop(node):
         with registry.registered("hidden-ready", port=port, drain=0, ready=lambda: check("database")):
             assert ["critical"] == [instance.status for instance in registry.lookup("hidden-ready").all]
     assert [] == calls
+
+
+def test_sync_client_keeps_time_while_a_test_has_frozen_the_clock(run):
+    """freezegun replaces `time.monotonic`, which asyncio's timers use."""
+    program = """
+        from raftreg.client import Busy
+
+        signal.alarm(20)
+        registry = Client()
+        time.monotonic = lambda: 1e9
+        try:
+            with registry.lock(KEY), registry.lock(KEY, wait=0.1):
+                pass
+        except Busy:
+            print("busy")
+    """
+    assert "busy" == run(program)
+
+
+def test_failed_copy_of_a_client_raises_only_once(run):
+    program = """
+        import copy
+        import gc
+        import sys
+
+        sys.unraisablehook = lambda unraisable: print(unraisable.exc_value)
+        try:
+            copy.deepcopy(Client().kv)
+        except Exception:
+            print("not copied")
+        gc.collect()
+    """
+    assert "not copied" == run(program)
