@@ -24,6 +24,7 @@ from raftreg.client.failover import (
     error_text,
     find_failure,
     resolve_all,
+    set_reset_on_close,
 )
 from raftreg.clock import SystemClock
 from raftreg.errors import RaftregError
@@ -220,10 +221,16 @@ class CommandRequests(Sender[CommandAttempt]):
         is_sent = False
         try:
             with self.connected(address, tls) as connection:
+                if asked.method != "GET":
+                    # This comes first, because the command may exit while a hedged attempt still waits.
+                    set_reset_on_close(connection.sock)
                 is_sent = True
                 target = request_target(asked.path, asked.parameters)
                 connection.request(asked.method, target, body=asked.body, headers=dict(headers))
                 reply = received(connection.getresponse(), address)
+                if asked.method != "GET" and connection.sock is not None:
+                    with suppress(OSError):  # The node may have reset the connection after its response.
+                        set_reset_on_close(connection.sock, enabled=False)
         except (OSError, http.client.HTTPException) as error:
             return NodeFailure(
                 self._explain_error(error, address), is_definite=not is_sent or rejects_client(error)

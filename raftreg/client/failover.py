@@ -6,6 +6,7 @@ for writes, because all attempts carry the same Idempotency-Key.
 
 import json
 import socket
+import struct
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -44,6 +45,15 @@ def resolve_all(name: Address) -> list[str]:
     # One IPv4 and one IPv6 address, as localhost has, are a single node.
     has_several_of_one_family = len(families) > len(set(families.values()))
     return list(families) if has_several_of_one_family else []
+
+
+def set_reset_on_close(connection: socket.socket, *, enabled: bool = True) -> None:
+    """Choose whether closing a socket resets its connection and discards unsent data. Raises OSError.
+
+    After an ordinary close, the kernel keeps sending. An abandoned write could arrive after later ones and undo them.
+    """
+    linger_s = 0
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", enabled, linger_s))
 
 
 class KnownNodes:

@@ -2,18 +2,17 @@
 
 import asyncio
 import os
-import socket
-import struct
 import sys
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from raftreg.client.failover import set_reset_on_close
+
 _TCP_LISTEN: Final = "0A"  # the LISTEN state in /proc/net/tcp
 _WORD_DIGITS: Final = 8  # An address is listed as 32-bit words, each in the host's byte order.
 _PROBE_TIMEOUT_S: Final = 1.0
-_RESET_ON_CLOSE: Final = struct.pack("ii", 1, 0)  # for SO_LINGER
 
 
 class _Listener(NamedTuple):
@@ -42,7 +41,7 @@ async def accepts_connections(host: str, port: int) -> bool:
 def _reset(writer: asyncio.StreamWriter) -> None:
     """Close a connection without TIME_WAIT, which would keep a server from binding its local port for a minute."""
     with suppress(OSError):  # It may be closed already.
-        writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
+        set_reset_on_close(writer.get_extra_info("socket"))
     writer.transport.abort()
 
 

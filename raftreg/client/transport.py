@@ -7,7 +7,7 @@ import os
 import socket
 import ssl
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from typing import Any, Final, NoReturn, Protocol
 
@@ -26,6 +26,7 @@ from raftreg.client.failover import (
     Sender,
     find_failure,
     resolve_all,
+    set_reset_on_close,
 )
 from raftreg.client.lock_waiters import LockWaiters
 from raftreg.client.watch import WatchSupervisor, run_blocking
@@ -81,6 +82,19 @@ class _Resolver(AbstractResolver):
                 )
             )
         return results
+
+
+class _NodeResponse(aiohttp.ClientResponse):
+    """Resets the connection of an abandoned write. aiohttp calls `close` for that, and `release` after a response."""
+
+    def close(self) -> None:
+        transport = self.connection.transport if self.connection is not None else None
+        if transport is not None and self.method != "GET":
+            with suppress(OSError, RuntimeError):  # The socket or its event loop may be closed already.
+                if (connection := transport.get_extra_info("socket")) is not None:
+                    set_reset_on_close(connection)
+                transport.abort()
+        super().close()
 
 
 class Requests(Sender[ProgramAttempt]):
@@ -343,6 +357,7 @@ class Requests(Sender[ProgramAttempt]):
                 connector=aiohttp.TCPConnector(limit=0, resolver=_Resolver()),
                 timeout=aiohttp.ClientTimeout(total=None, sock_connect=self._connect_s),
                 cookie_jar=aiohttp.DummyCookieJar(),
+                response_class=_NodeResponse,
             )
         return self._session
 

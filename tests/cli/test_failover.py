@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from raftreg.cli.transport import Client, Unreachable
+from raftreg.cli.transport import Client, Timeouts, Unreachable
 from raftreg.client.environment import parse_node
 from raftreg.errors import ConfigError
 from raftreg.formats.addresses import Address
@@ -170,3 +170,14 @@ def test_each_address_of_a_name_is_tried(monkeypatch: pytest.MonkeyPatch) -> Non
         assert client.get("/v1/kv/a").json() is True
     assert "registry.test:8500" == well.seen[0]["Host"]
     assert (Address("registry.test", 8500),) == client.addresses
+
+
+def test_abandoned_write_resets_its_connection():
+    """After an ordinary close, the kernel would resend a lost request, which could undo a later write."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        client = Client(Address(*server.getsockname()), patience=Timeouts(answer_s=0.2, tells=False))
+        with pytest.raises(Unreachable):
+            client.call("PUT", "/v1/kv/mode", body=b"old")
+        connection, _ = server.accept()
+        with connection, connection.makefile("rb") as stream, pytest.raises(ConnectionResetError):
+            stream.read()

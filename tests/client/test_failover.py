@@ -2,6 +2,7 @@
 
 import asyncio
 import pickle
+import socket
 import ssl
 import time
 from contextlib import asynccontextmanager, suppress
@@ -206,3 +207,14 @@ async def test_a_timeout_leaves_a_connection_open_that_has_worked_meanwhile(tmp_
         await asyncio.gather(get("/silent", 1), get("/"), return_exceptions=True)
         await get("/")
         assert 2 == len(connections)
+
+
+async def test_abandoned_write_resets_its_connection():
+    """After an ordinary close, the kernel would resend a lost request, which could undo a later write."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        async with AsyncClient(f"127.0.0.1:{server.getsockname()[1]}", timeout=0.5) as registry:
+            with pytest.raises(Unknown):
+                await registry.kv.put("mode", "old")
+        connection, _ = server.accept()
+        with connection, connection.makefile("rb") as stream, pytest.raises(ConnectionResetError):
+            stream.read()
