@@ -5,6 +5,7 @@ import logging
 import os
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
+from contextvars import Context
 from typing import Any, Final, TypeVar
 
 from raftreg.client.loop_thread import is_on_shared_loop
@@ -63,8 +64,9 @@ class WatchSupervisor:
         """Call `run` in a task. It is called again after any exception, and after `restart`, until it returns."""
         self._states[state] = None
         self._runs[state] = run
+        # The watch outlives its caller, so it must not keep that request's trace and other context variables.
         self._tasks[state] = asyncio.create_task(
-            self._supervise(state, run), name=f"raftreg: {state.subject}"
+            self._supervise(state, run), name=f"raftreg: {state.subject}", context=Context()
         )
 
     @property

@@ -4,6 +4,7 @@ import asyncio
 import gc
 import logging
 import weakref
+from contextvars import ContextVar
 
 import pytest
 
@@ -138,3 +139,18 @@ def test_a_rate_limit_is_not_blamed_on_the_network():
         with pytest.raises(Unavailable) as raised:
             registry.kv.get("second")
     assert describe_failure(raised.value).endswith("raise the setting client-rate.")
+
+
+async def test_watch_does_not_keep_the_context_of_its_first_caller():
+    """A tracer would add each later query to the trace of that request."""
+    request = ContextVar("request", default=None)
+    request.set("first")
+    seen = []
+
+    async def run():
+        seen.append(request.get())
+
+    watches = WatchSupervisor(SystemClock())
+    watches.start(watches.new_state("lookup of web"), run)
+    await until(lambda: seen)
+    assert [None] == seen
