@@ -14,7 +14,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, closing
 from functools import partial
 from numbers import Real
 from pathlib import Path
@@ -75,6 +75,7 @@ class AsyncClient:
         if timeout is None:
             timeout = math.inf
         _check_timeout(timeout)
+        _report_broken_asyncio()
         clock = ForkSafeClock()
         self._timeout_s = timeout
         urls = node_urls(addresses)
@@ -336,6 +337,23 @@ class AsyncClient:
         """
         filters = {"kind": kind, "service": service, "node": node, "under": under, "values": values}
         return changes(self._requests, since, filters)
+
+
+def _report_broken_asyncio() -> None:
+    """Log an error if asyncio does not recognize its own cancellations. Single requests still work then."""
+    with closing(asyncio.BaseEventLoop()) as loop:
+        future = loop.create_future()
+    future.cancel()
+    try:
+        future.result()
+    except asyncio.CancelledError:
+        pass
+    except BaseException:
+        # Python 3.11's C module keeps raising the exception class from the first import.
+        log.error(
+            "asyncio was unloaded and imported again, which breaks its timeouts. Heartbeats, locks and watches "
+            "can stop. With ddtrace, set DD_UNLOAD_MODULES_FROM_SITECUSTOMIZE=false."
+        )
 
 
 def _check_timeout(timeout: object) -> None:

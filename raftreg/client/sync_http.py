@@ -134,8 +134,8 @@ class HttpSession:
     def get(self, path: str, **options: Any) -> Fetched:
         return self.request("GET", path, **options)
 
-    def head(self, path: str, **options: Any) -> Fetched:
-        return self.request("HEAD", path, **options)
+    def head(self, path: str, *, allow_redirects: bool = False, **options: Any) -> Fetched:
+        return self.request("HEAD", path, allow_redirects=allow_redirects, **options)
 
     def options(self, path: str, **options: Any) -> Fetched:
         return self.request("OPTIONS", path, **options)

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
@@ -375,3 +376,38 @@ def test_failed_copy_of_a_client_raises_only_once(run):
         gc.collect()
     """
     assert "not copied" == run(program)
+
+
+@pytest.mark.parametrize("is_reloaded", [False, True])
+def test_client_reports_an_asyncio_that_was_imported_twice(run, is_reloaded):
+    """ddtrace does that if gevent is installed. The first timeout would end the heartbeats without a message."""
+    unload = """
+import asyncio, sys
+for name in [name for name in sys.modules if "asyncio" in name]:
+    del sys.modules[name]
+"""
+    program = """
+        import logging, sys
+
+        logging.basicConfig(stream=sys.stdout)
+        Client()
+    """
+    is_broken = is_reloaded and sys.version_info < (3, 12)
+    output = run(program, first=unload if is_reloaded else "")
+    assert is_broken == ("DD_UNLOAD_MODULES_FROM_SITECUSTOMIZE" in output)
+
+
+def test_sync_head_does_not_follow_a_redirect_as_in_aiohttp(node):
+    class Redirect(BaseHTTPRequestHandler):
+        def do_HEAD(self):
+            self.send_response(302 if self.path == "/old" else 200)
+            self.send_header("Location", "/new")
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Redirect) as server, Client(node.address) as registry:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            with registry.registered("head", port=server.server_port, drain=0):
+                assert 302 == registry.http("head").head("/old").status
+        finally:
+            server.shutdown()
