@@ -14,8 +14,9 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 exec </dev/null
 source cluster/venv.sh
 
-# A test marked real_time may fail when the machine stalls. It runs once more, and the summary lists it as RERUN.
-rerun=(--rerun-real-time -raR)
+# A test marked real_time may fail when the machine stalls. It runs once more, and the summary lists it as RERUN,
+# with the traceback of its failure.
+rerun=(--rerun-real-time --rerun-show-tracebacks -raR)
 parallel=(--numprocesses auto --dist loadfile)
 
 if [[ ${1:-} == --newest ]]; then

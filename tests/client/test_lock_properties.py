@@ -22,6 +22,8 @@ from raftreg.testing import ThrowAwayCluster
 KEY = "contended"
 EXPECTED = (Busy, LockLost, Unavailable, Unknown, TimeoutError)
 seconds = st.sampled_from([0.0, 0.002, 0.01, 0.05, 0.3])
+# This outlives a run of the test, because the rerun after a failure must not hide an overlap.
+violations = []
 
 
 class Referee:
@@ -36,8 +38,10 @@ class Referee:
     def watching(self, lock):
         with self.mutex:
             token = lock.token
-            assert not any(other.held for other in self.inside)
-            assert token > self.tokens[-1]
+            if any(other.held for other in self.inside):
+                violations.append(f"token {token} entered beside another holder")
+            if token <= self.tokens[-1]:
+                violations.append(f"token {token} came after {self.tokens[-1]}")
             self.tokens.append(token)
             self.inside.append(lock)
         try:
@@ -122,4 +126,5 @@ def test_two_holders_never_overlap():
     )
     with ThrowAwayCluster() as cluster:
         run_state_machine_as_test(lambda: Contenders(cluster, referee), settings=options)
+    assert [] == violations
     assert len(referee.tokens) > 20, "too few acquisitions to prove anything"
