@@ -291,7 +291,7 @@ class _CallerState(threading.local):
 
 
 class _Pause:
-    """Suspends the coroutine once, so that a task on the loop can resume it."""
+    """Suspends the coroutine, so that `called_here` regains control."""
 
     def __await__(self) -> Generator[None, None, None]:
         yield
@@ -301,7 +301,7 @@ _caller_state = _CallerState()
 
 
 async def on_loop() -> None:
-    """Move a coroutine that `called_here` started to the event loop. Otherwise do nothing."""
+    """Make `called_here` start its coroutine again on the event loop. Otherwise do nothing."""
     if _caller_state.is_here:
         await _Pause()
 

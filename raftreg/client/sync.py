@@ -61,7 +61,8 @@ def called_here(
 ) -> Callable[Concatenate[Any, P], T]:
     """Like `called`, but avoid the thread switch if the coroutine completes without waiting.
 
-    The coroutine starts in the calling thread. It must await `on_loop` before it waits or creates a task.
+    The coroutine is tried in the calling thread. It must await `on_loop` before it waits, creates a task or has any
+    other effect that cannot be repeated, because it then starts again on the loop.
     """
 
     @functools.wraps(function)
@@ -74,7 +75,9 @@ def called_here(
             return result.value  # type: ignore[no-any-return]
         finally:
             _caller_state.is_here = False
-        return shared_loop_thread().run(coroutine)
+        # Tracers such as OpenTelemetry wrap a task's coroutine in `await`, which rejects one that has started.
+        coroutine.close()
+        return shared_loop_thread().run(function(self._wrapped(), *arguments, **named))
 
     return call
 

@@ -411,3 +411,18 @@ def test_sync_head_does_not_follow_a_redirect_as_in_aiohttp(node):
                 assert 302 == registry.http("head").head("/old").status
         finally:
             server.shutdown()
+
+
+def test_first_sync_lookup_works_if_a_tracer_wraps_the_coroutines_of_tasks(node, monkeypatch):
+    """OpenTelemetry and ddtrace do that by default."""
+    create_task = asyncio.create_task
+
+    async def traced(coroutine):
+        return await coroutine
+
+    monkeypatch.setattr(
+        asyncio, "create_task", lambda coroutine, **named: create_task(traced(coroutine), **named)
+    )
+    with Client(node.address) as registry:
+        assert not registry.lookup("traced")
+        assert not registry.lookup("traced", max_age=0)
