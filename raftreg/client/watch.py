@@ -65,8 +65,9 @@ class WatchSupervisor:
         self._states[state] = None
         self._runs[state] = run
         # The watch outlives its caller, so it must not keep that request's trace and other context variables.
-        self._tasks[state] = asyncio.create_task(
-            self._supervise(state, run), name=f"raftreg: {state.subject}", context=Context()
+        # An application's task factory may not accept the argument `context`.
+        self._tasks[state] = Context().run(
+            asyncio.create_task, self._supervise(state, run), name=f"raftreg: {state.subject}"
         )
 
     @property

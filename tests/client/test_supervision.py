@@ -154,3 +154,20 @@ async def test_watch_does_not_keep_the_context_of_its_first_caller():
     watches.start(watches.new_state("lookup of web"), run)
     await until(lambda: seen)
     assert [None] == seen
+
+
+async def test_watch_starts_with_a_task_factory_that_takes_no_context():
+    """aiotask-context installs such a factory."""
+    loop = asyncio.get_running_loop()
+    has_run = asyncio.Event()
+
+    async def run():
+        has_run.set()
+
+    watches = WatchSupervisor(SystemClock())
+    loop.set_task_factory(lambda loop, coroutine: asyncio.Task(coroutine, loop=loop))
+    try:
+        watches.start(watches.new_state("lookup of web"), run)
+    finally:
+        loop.set_task_factory(None)
+    await until(has_run.is_set)
