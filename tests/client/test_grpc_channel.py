@@ -431,3 +431,34 @@ async def test_calls_bypass_a_proxy_if_the_network_of_their_instance_is_exempt(n
         ):
             node.register("direct-greeter", port)
             assert b"direct" == await channel.unary_unary("/shop.Greeter/Greet")(b"", timeout=5)
+
+
+async def test_a_call_in_an_interceptor_survives_the_removal_of_its_instance(node):
+    has_arrived = asyncio.Event()
+
+    class TokenFetcher(grpc.aio.UnaryUnaryClientInterceptor):
+        async def intercept_unary_unary(self, continuation, details, request):
+            has_arrived.set()
+            await may_continue.wait()
+            return await continuation(details, request)
+
+    def open_channel(place):
+        return grpc.aio.insecure_channel(place, interceptors=[TokenFetcher()])
+
+    may_continue = asyncio.Event()
+    async with (
+        greeter(b"draining") as port,
+        AsyncClient(node.address) as registry,
+        plugins.grpc.channel("intercepted", registry=registry, open_channel=open_channel) as channel,
+    ):
+        node.register("intercepted", port)
+        greet = channel.unary_unary("/shop.Greeter/Greet")
+        call = greet(b"", timeout=5)
+        await has_arrived.wait()
+        node.put(f"/v1/agent/service/deregister/intercepted-{port}")
+        await registry.lookup("intercepted", max_age=0)
+        # The next call makes the channel notice the removal.
+        with pytest.raises(grpc.aio.AioRpcError):
+            await greet(b"")
+        may_continue.set()
+        assert b"draining" == await call

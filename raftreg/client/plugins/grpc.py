@@ -345,10 +345,16 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         """Close the channels to other instances, once their calls have ended."""
         for place in self._channels.keys() - places:
             self._connect_deadlines.pop(place, None)
-            # Any limit would cancel a long stream, even if its instance was unhealthy only for a moment.
-            task = asyncio.create_task(self._channels.pop(place).close(math.inf))
+            task = asyncio.create_task(self._close_after_calls(self._channels.pop(place)))
             self._closing.add(task)
             task.add_done_callback(self._closing.discard)
+
+    async def _close_after_calls(self, removed: Any) -> None:
+        # grpcio does not wait for a call that is still in an interceptor, such as one that fetches a token.
+        if self._recording:
+            await asyncio.wait(self._recording)
+        # Any limit would cancel a long stream, even if its instance was unhealthy only for a moment.
+        await removed.close(math.inf)
 
 
 def _open_insecure_channel(place: str) -> Any:
