@@ -9,7 +9,6 @@ from typing import Any, Final, NamedTuple
 
 from raftreg.client.blocking_queries import responses
 from raftreg.client.failover import RegistryRequest, Reply
-from raftreg.client.greenlets import is_patched_by_gevent
 from raftreg.client.records import plain_text
 from raftreg.client.supervision import ClusterReplaced, ClusterTracker, WatchState
 from raftreg.client.transport import Requests
@@ -110,11 +109,11 @@ class _FollowingContext(ssl.SSLContext):
 
 
 def _check_ssl_is_unchanged() -> None:
-    """Once gevent has replaced `SSLContext`, the properties of the original class raise RecursionError."""
-    if is_patched_by_gevent("ssl") and ssl.SSLContext not in _FollowingContext.__bases__:
+    """Once a library has replaced `SSLContext`, the properties of the original class raise RecursionError."""
+    if ssl.SSLContext not in _FollowingContext.__bases__:
         raise RuntimeError(
-            "An identity cannot be used, because gevent patched `ssl` after raftreg was imported. "
-            "Call `monkey.patch_all()` first, for example at the top of gunicorn.conf.py."
+            "An identity cannot be used, because `ssl` was patched after raftreg was imported. Call gevent's "
+            "`monkey.patch_all()` or `truststore.inject_into_ssl()` first, for example at the top of gunicorn.conf.py."
         )
 
 

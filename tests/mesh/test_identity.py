@@ -11,7 +11,7 @@ from urllib.error import HTTPError, URLError
 
 import pytest
 
-from raftreg.client import AsyncClient, Client, Refused
+from raftreg.client import AsyncClient, Client, MeshIdentity, Refused
 from tests.asynchronous import until
 from tests.dev_node import DevNode
 from tests.e2e.cluster import request, wait_until
@@ -206,3 +206,10 @@ async def test_asyncio_streams_with_alpn(node):
             await writer.wait_closed()
             await until(lambda: seen)
         assert seen == [("web", True)]
+
+
+def test_identity_says_so_if_ssl_is_patched_after_the_import(monkeypatch):
+    """truststore replaces the class like this, after which the original's properties raise RecursionError."""
+    monkeypatch.setattr(ssl, "SSLContext", type("SSLContext", (ssl.SSLContext,), {}))
+    with pytest.raises(RuntimeError, match="`ssl` was patched after raftreg was imported"):
+        MeshIdentity("web").client_context("db")
