@@ -90,6 +90,8 @@ class NoInstance(ClientError):
     def __str__(self) -> str:
         if not self.instances:
             return f'the registry has no service "{self.service}"'
+        if isinstance(self.instances, str):  # see `_as_suffix`
+            return f'"{self.service}" has no usable instance; {self.instances}'
         count = len(self.instances)
         if count > 1:
             summary = f'none of {count} instances of "{self.service}" is healthy'
@@ -155,5 +157,7 @@ class InvalidSettings(ClientError, TypeError):
         return f'the keys under "{self.prefix}" do not fit the model {self.model}: {"; ".join(self.reasons)}'
 
 
-def _as_suffix(tries: tuple[Try, ...]) -> str:
+def _as_suffix(tries: tuple[Try, ...] | str) -> str:
+    if isinstance(tries, str):  # Celery rebuilds an exception with the `repr` of arguments that are not JSON.
+        return f"; {tries}"
     return "".join(f"; {one}" for one in tries)

@@ -9,7 +9,7 @@ from fractions import Fraction
 
 import pytest
 
-from raftreg.client import AsyncClient, Client
+from raftreg.client import AsyncClient, Client, NoInstance, Unavailable
 from raftreg.client.environment import node_urls, token_source
 from raftreg.errors import ConfigError
 from tests.client.following import Pool
@@ -178,3 +178,10 @@ def test_a_list_of_tags_is_not_taken_for_a_tag_that_no_instance_has(node):
             next(registry.watch("web", tag=["v2"]))
         with pytest.raises(TypeError, match="tag must be a string"):
             registry.on_change("web", print, tag=["v2"])
+
+
+@pytest.mark.parametrize(
+    "error", [Unavailable("GET /v1/kv/a", 5.0, "(refused,)"), NoInstance("web", "(refused,)")]
+)
+def test_error_has_a_message_after_celery_has_replaced_an_argument_with_text(error):
+    assert str(error).endswith("; (refused,)")
