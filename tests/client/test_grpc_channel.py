@@ -462,3 +462,33 @@ async def test_a_call_in_an_interceptor_survives_the_removal_of_its_instance(nod
             await greet(b"")
         may_continue.set()
         assert b"draining" == await call
+
+
+async def test_a_stream_in_an_interceptor_survives_the_removal_of_its_instance(node):
+    has_arrived = asyncio.Event()
+    may_continue = asyncio.Event()
+
+    class TokenFetcher(grpc.aio.StreamStreamClientInterceptor):
+        async def intercept_stream_stream(self, continuation, details, requests):
+            has_arrived.set()
+            await may_continue.wait()
+            return await continuation(details, requests)
+
+    def open_channel(place):
+        return grpc.aio.insecure_channel(place, interceptors=[TokenFetcher()])
+
+    async with (
+        greeter(b"draining") as port,
+        AsyncClient(node.address) as registry,
+        plugins.grpc.channel("streaming", registry=registry, open_channel=open_channel) as channel,
+    ):
+        node.register("streaming", port)
+        call = channel.stream_stream("/shop.Greeter/Echo")(iter([b"hello"]), timeout=5)
+        await has_arrived.wait()
+        node.put(f"/v1/agent/service/deregister/streaming-{port}")
+        await registry.lookup("streaming", max_age=0)
+        # The next call makes the channel notice the removal.
+        with pytest.raises(grpc.aio.AioRpcError):
+            await channel.unary_unary("/shop.Greeter/Greet")(b"")
+        may_continue.set()
+        assert [b"hello"] == [response async for response in call]

@@ -106,6 +106,7 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         self._is_closed = False
         self._channels: dict[str, Any] = {}  # by host:port
         self._connect_deadlines: dict[str, float] = {}  # by host:port
+        self._started_calls: dict[str, WeakSet[Any]] = {}  # by host:port
         self._closing: set[asyncio.Task[None]] = set()
         self._recording: set[asyncio.Task[None]] = set()
         self._connecting: Future[None] | None = None
@@ -227,6 +228,7 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
             compression=options.compression,
         )
         self._open_calls.add(call)  # grpcio may keep a stream running after its caller has dropped it.
+        self._started_calls.setdefault(str(instance), WeakSet()).add(call)
         # A stream may last for hours, and end with a deadline as planned.
         if method.call_type == "unary_unary":
             self._record_outcome(call, instance)
@@ -345,14 +347,15 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         """Close the channels to other instances, once their calls have ended."""
         for place in self._channels.keys() - places:
             self._connect_deadlines.pop(place, None)
-            task = asyncio.create_task(self._close_after_calls(self._channels.pop(place)))
+            calls = self._started_calls.pop(place, WeakSet())
+            task = asyncio.create_task(self._close_after_calls(self._channels.pop(place), calls))
             self._closing.add(task)
             task.add_done_callback(self._closing.discard)
 
-    async def _close_after_calls(self, removed: Any) -> None:
+    async def _close_after_calls(self, removed: Any, calls: WeakSet[Any]) -> None:
         # grpcio does not wait for a call that is still in an interceptor, such as one that fetches a token.
-        if self._recording:
-            await asyncio.wait(self._recording)
+        while not all(call.done() for call in calls):  # noqa: ASYNC110  # A wait would keep a dropped stream open.
+            await asyncio.sleep(_POLL_S)
         # Any limit would cancel a long stream, even if its instance was unhealthy only for a moment.
         await removed.close(math.inf)
 
