@@ -205,6 +205,17 @@ def test_mutual_tls_skips_an_address_that_belongs_to_another_service(service, li
         assert [] == other.connections
 
 
+def test_requests_checks_the_name_of_the_service_after_pyopenssl_is_injected(service, mesh, monkeypatch):
+    monkeypatch.setattr("urllib3.util.ssl_.IS_PYOPENSSL", True)
+    with MeshServer(mesh.identity("other")) as other, MeshServer(mesh.identity(service.name)) as server:
+        service.register(other.port, Tags=["stale"])
+        service.register(server.port, Tags=["current"])
+        identity = mesh.identity("web")
+        assert (200, "web") == service.caller("requests", identity=identity, tag="current").send("GET", "/")
+        with pytest.raises(requests.ConnectionError, match=r"other\.service\.consul"):
+            service.caller("requests", identity=identity, tag="stale").send("GET", "/")
+
+
 @each_library
 @pytest.mark.parametrize("answer", [b"HTTP/1.1 400 Bad Request\r\n\r\n", b""])
 def test_a_failed_handshake_has_sent_nothing(service, library, mesh, answer):

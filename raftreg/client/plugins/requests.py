@@ -22,6 +22,7 @@ from raftreg.client.records import ServiceInstance
 from raftreg.client.retries import SAFE_METHODS, AttemptFailure, HttpAttempts
 from raftreg.client.sync import Client
 from raftreg.errors import RaftregError
+from raftreg.mesh.names import dns_name
 
 __all__ = ["ServiceAdapter"]
 
@@ -169,7 +170,8 @@ class _ServicePool(HTTPAdapter):
         origin, tls_options = super().build_connection_pool_key_attributes(request, verify, cert)
         address = {**origin, "host": request.instance.address, "port": request.instance.port}
         if self._tls is not None:
-            return address, {"ssl_context": self._tls}
+            # Once pyOpenSSL is injected, urllib3 compares the name itself, by default with the address.
+            return address, {"ssl_context": self._tls, "server_hostname": dns_name(self.balancer.service)}
         return address, {**tls_options, "server_hostname": origin["host"]}
 
     def cert_verify(self, conn: Any, url: str, verify: Any, cert: Any) -> None:
