@@ -109,11 +109,19 @@ class _FollowingContext(ssl.SSLContext):
 
 
 def _check_ssl_is_unchanged() -> None:
-    """Once a library has replaced `SSLContext`, the properties of the original class raise RecursionError."""
+    """Raise RuntimeError if a library has replaced `SSLContext` in a way that breaks `_FollowingContext`."""
+    # Its class adds the system's CAs to every context, and a listening socket would keep its first certificate.
+    # pip-system-certs injects pip's copy of the package.
+    if "truststore" in ssl.SSLContext.__module__.split("."):
+        raise RuntimeError(
+            "An identity cannot be used, because truststore has patched `ssl` to trust the system's CAs. Remove "
+            "`inject_into_ssl()` or pip-system-certs, and pass a `truststore.SSLContext` to the clients that need one."
+        )
+    # The properties of the original class would raise RecursionError.
     if ssl.SSLContext not in _FollowingContext.__bases__:
         raise RuntimeError(
             "An identity cannot be used, because `ssl` was patched after raftreg was imported. Call gevent's "
-            "`monkey.patch_all()` or `truststore.inject_into_ssl()` first, for example at the top of gunicorn.conf.py."
+            "`monkey.patch_all()` first, for example at the top of gunicorn.conf.py."
         )
 
 

@@ -209,7 +209,7 @@ def test_an_identity_says_so_if_gevent_patches_after_the_import(run, use):
         except RuntimeError as error:
             print(error)
     """
-    assert "`monkey.patch_all()` or `truststore.inject_into_ssl()` first" in run(program)
+    assert "`monkey.patch_all()` first" in run(program)
 
 
 def test_a_watch_survives_ctrl_c_inside_its_task_under_gevent(run):

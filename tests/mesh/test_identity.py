@@ -209,7 +209,15 @@ async def test_asyncio_streams_with_alpn(node):
 
 
 def test_identity_says_so_if_ssl_is_patched_after_the_import(monkeypatch):
-    """truststore replaces the class like this, after which the original's properties raise RecursionError."""
+    """A library replaces the class like this, after which the original's properties raise RecursionError."""
     monkeypatch.setattr(ssl, "SSLContext", type("SSLContext", (ssl.SSLContext,), {}))
     with pytest.raises(RuntimeError, match="`ssl` was patched after raftreg was imported"):
         MeshIdentity("web").client_context("db")
+
+
+@pytest.mark.parametrize("module", ["truststore._api", "pip._vendor.truststore._api"])
+def test_identity_rejects_truststore_even_if_that_patches_first(monkeypatch, module):
+    """It would trust the system's CAs, and a listening socket would keep its first certificate."""
+    monkeypatch.setattr(ssl.SSLContext, "__module__", module)
+    with pytest.raises(RuntimeError, match="truststore has patched `ssl`"):
+        MeshIdentity("db").server_context()
