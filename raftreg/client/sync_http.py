@@ -16,6 +16,23 @@ from raftreg.client.http_sessions import read_ahead
 from raftreg.client.loop_thread import shared_loop_thread
 
 
+@contextmanager
+def _without_request_headers() -> Iterator[None]:
+    """Remove the request's credentials from aiohttp's error. Celery logs and stores its `repr`, which has them.
+
+    The headers also become plain dictionaries, because a process pool cannot pickle aiohttp's read-only ones.
+    """
+    try:
+        yield
+    except aiohttp.ClientResponseError as error:
+        no_headers: Any = CIMultiDict()
+        error.request_info = error.request_info._replace(headers=no_headers)
+        if error.headers is not None:
+            error.headers = CIMultiDict(error.headers)
+        error.args = (error.request_info, error.history)
+        raise
+
+
 @dataclass(frozen=True, slots=True)
 class _ResponseHead:
     status: int
@@ -28,6 +45,7 @@ class _ResponseHead:
         repr=False,
     )
 
+    @_without_request_headers()
     def raise_for_status(self) -> None:
         """Raise `aiohttp.ClientResponseError` if the status is 400 or higher."""
         if self.status >= 400:
@@ -107,7 +125,8 @@ class HttpSession:
 
         if self._prepare is not None:
             self._prepare()
-        return shared_loop_thread().run(fetch())
+        with _without_request_headers():
+            return shared_loop_thread().run(fetch())
 
     @contextmanager
     def stream(self, method: str, path: str, **options: Any) -> Iterator[StreamedResponse]:
@@ -119,7 +138,8 @@ class HttpSession:
 
         if self._prepare is not None:
             self._prepare()
-        response = shared_loop_thread().run(send())
+        with _without_request_headers():
+            response = shared_loop_thread().run(send())
         try:
             yield StreamedResponse(
                 response.status,

@@ -435,6 +435,21 @@ def test_the_synchronous_session_raises_for_a_status(service, node):
         responses[503].raise_for_status()
 
 
+@pytest.mark.parametrize("is_streamed", [False, True])
+@pytest.mark.parametrize("raises_at_once", [False, True])
+def test_an_error_of_the_synchronous_session_has_no_credentials(service, node, raises_at_once, is_streamed):
+    service.add(unavailable)
+    options = {"headers": {"Authorization": "Bearer s3cret"}, "raise_for_status": raises_at_once}
+    with Client(node.address) as registry:
+        session = registry.http(service.name)
+        send = session.stream if is_streamed else session.request
+        with pytest.raises(aiohttp.ClientResponseError) as raised, send("POST", "/", **options) as response:
+            response.raise_for_status()
+    assert "s3cret" not in repr(raised.value)
+    assert "s3cret" not in repr(raised.value.args)
+    assert 503 == pickle.loads(pickle.dumps(raised.value)).status
+
+
 async def test_aiohttp_streams_a_body_that_was_read_ahead_for_a_retry(service, node):
     async def pauses(request):
         response = await _send_half(request)
