@@ -492,3 +492,25 @@ async def test_a_stream_in_an_interceptor_survives_the_removal_of_its_instance(n
             await channel.unary_unary("/shop.Greeter/Greet")(b"")
         may_continue.set()
         assert [b"hello"] == [response async for response in call]
+
+
+async def test_a_channel_closes_after_an_interceptor_has_raised(node, monkeypatch):
+    class TokenFetcher(grpc.aio.UnaryUnaryClientInterceptor):
+        async def intercept_unary_unary(self, continuation, details, request):
+            raise ConnectionError("no token")
+
+    def open_channel(place):
+        return grpc.aio.insecure_channel(place, interceptors=[TokenFetcher()])
+
+    def done_as_in_grpcio_1_80(call):
+        raise ConnectionError("no token")
+
+    async with greeter(b"one") as port, AsyncClient(node.address) as registry:
+        node.register("tokenless", port)
+        channel = plugins.grpc.channel("tokenless", registry=registry, open_channel=open_channel)
+        call = channel.unary_unary("/shop.Greeter/Greet")(b"")
+        with pytest.raises(ConnectionError):
+            await call
+        monkeypatch.setattr("grpc.aio._interceptor.InterceptedCall.done", done_as_in_grpcio_1_80)
+        await channel.close()
+        assert grpc.ChannelConnectivity.SHUTDOWN is channel.get_state()

@@ -139,7 +139,7 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
     async def close(self, grace: float | None = None) -> None:
         """Close the channel, cancelling the calls that remain after `grace` seconds."""
         self._accepts_calls = False
-        calls = [call for call in self._open_calls if not call.done()]
+        calls = [call for call in self._open_calls if not _has_ended(call)]
         if grace and calls:
             outcomes = asyncio.gather(*(call.code() for call in calls), return_exceptions=True)
             await asyncio.wait([outcomes], timeout=grace)
@@ -354,10 +354,17 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
 
     async def _close_after_calls(self, removed: Any, calls: WeakSet[Any]) -> None:
         # grpcio does not wait for a call that is still in an interceptor, such as one that fetches a token.
-        while not all(call.done() for call in calls):  # noqa: ASYNC110  # A wait would keep a dropped stream open.
+        while not all(map(_has_ended, calls)):  # noqa: ASYNC110  # A wait would keep a dropped stream open.
             await asyncio.sleep(_POLL_S)
         # Any limit would cancel a long stream, even if its instance was unhealthy only for a moment.
         await removed.close(math.inf)
+
+
+def _has_ended(call: Any) -> bool:
+    try:
+        return bool(call.done())
+    except Exception:  # grpcio 1.80 raises the error of an interceptor again, which has ended the call.
+        return True
 
 
 def _open_insecure_channel(place: str) -> Any:
