@@ -111,8 +111,8 @@ class _FollowingContext(ssl.SSLContext):
 def _check_ssl_is_unchanged() -> None:
     """Raise RuntimeError if a library has replaced `SSLContext` in a way that breaks `_FollowingContext`."""
     # Its class adds the system's CAs to every context, and a listening socket would keep its first certificate.
-    # pip-system-certs injects pip's copy of the package.
-    if "truststore" in ssl.SSLContext.__module__.split("."):
+    # pip-system-certs injects pip's copy of the package, and gevent derives its own class from the injected one.
+    if any("truststore" in base.__module__.split(".") for base in ssl.SSLContext.__mro__):
         raise RuntimeError(
             "An identity cannot be used, because truststore has patched `ssl` to trust the system's CAs. Remove "
             "`inject_into_ssl()` or pip-system-certs, and pass a `truststore.SSLContext` to the clients that need one."

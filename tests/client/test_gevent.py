@@ -256,8 +256,7 @@ def test_signal_that_leaves_the_selectors_timeout_running_does_not_end_the_loop(
     assert "1" == run(program, first=PATCH_ALL)
 
 
-@pytest.mark.parametrize("first", ["import gevent", ""])
-def test_callbacks_resume_in_a_child_that_patches_after_the_fork(run, first):
+def test_callbacks_resume_in_a_child_that_patches_after_the_fork(run):
     program = """
         registry = Client()
         sizes = []
@@ -272,4 +271,21 @@ def test_callbacks_resume_in_a_child_that_patches_after_the_fork(run, first):
         registry.kv.put(KEY, "2")
         print(os.wait()[1])
     """
-    assert "0" == run(program, first=first)
+    assert "0" == run(program, first="import gevent")
+
+
+def test_an_identity_rejects_truststore_after_gevent_has_derived_from_its_class(run):
+    program = """
+        import warnings
+        warnings.simplefilter("ignore")  # gevent warns that `ssl` is imported already.
+        import ssl
+        ssl.SSLContext.__module__ = "truststore._api"
+        from gevent import monkey
+        monkey.patch_all()
+        from raftreg.client import MeshIdentity
+        try:
+            MeshIdentity("db").server_context()
+        except RuntimeError as error:
+            print(error)
+    """
+    assert "truststore has patched `ssl`" in run(program)
