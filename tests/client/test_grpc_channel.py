@@ -514,3 +514,27 @@ async def test_a_channel_closes_after_an_interceptor_has_raised(node, monkeypatc
         monkeypatch.setattr("grpc.aio._interceptor.InterceptedCall.done", done_as_in_grpcio_1_80)
         await channel.close()
         assert grpc.ChannelConnectivity.SHUTDOWN is channel.get_state()
+
+
+async def test_a_channel_closes_if_an_interceptor_raises_during_the_grace_period(node, monkeypatch):
+    class TokenFetcher(grpc.aio.UnaryUnaryClientInterceptor):
+        async def intercept_unary_unary(self, continuation, details, request):
+            raise ConnectionError("no token")
+
+    def open_channel(place):
+        return grpc.aio.insecure_channel(place, interceptors=[TokenFetcher()])
+
+    def cancel_as_in_grpcio_1_80(call):
+        raise ConnectionError("no token")
+
+    async with greeter(b"one") as port, AsyncClient(node.address) as registry:
+        node.register("tokenless-at-close", port)
+        channel = plugins.grpc.channel("tokenless-at-close", registry=registry, open_channel=open_channel)
+        call = channel.unary_unary("/shop.Greeter/Greet")(b"")
+        with monkeypatch.context() as patch:
+            patch.setattr("grpc.aio._interceptor.InterceptedCall.cancel", cancel_as_in_grpcio_1_80)
+            patch.setattr("grpc.aio._interceptor.InterceptedCall.__del__", lambda call: None)
+            await channel.close(grace=10)
+        assert grpc.ChannelConnectivity.SHUTDOWN is channel.get_state()
+        with pytest.raises(ConnectionError):
+            await call

@@ -144,7 +144,8 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
             outcomes = asyncio.gather(*(call.code() for call in calls), return_exceptions=True)
             await asyncio.wait([outcomes], timeout=grace)
         for call in calls:
-            call.cancel()
+            if not _has_ended(call):  # It may have ended during `grace`.
+                call.cancel()
         self._is_closed = True  # Until now, calls that had just begun could still look for an instance.
         if self._connecting is not None:
             self._connecting.cancel()
