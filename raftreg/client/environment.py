@@ -222,10 +222,21 @@ def node_urls(
             _log_warning(
                 "The path in the address of %s is ignored, and requests go to /v1/. Remove the path.", host
             )
+    _warn_if_https_is_partial(parts, nodes)
     if not nodes:
         raise ConfigError("no node is named: write http://10.0.0.1:8500,http://10.0.0.2:8500")
     urls = [f"https://{node}" if isinstance(node, HttpsAddress) else f"http://{node}" for node in nodes]
     return tuple(dict.fromkeys(urls))  # without duplicates
+
+
+def _warn_if_https_is_partial(parts: list[str], nodes: list[Address]) -> None:
+    """A scheme applies only to its own address. Such a list is not rejected, because earlier releases used it."""
+    is_https = [isinstance(node, HttpsAddress) for node in nodes]
+    lacks_scheme = any(part.strip() and "://" not in part for part in parts)
+    if lacks_scheme and any(is_https) and not all(is_https):
+        _log_warning(
+            "An address without a scheme gets the token and all data unencrypted. Write https:// before each address."
+        )
 
 
 def token_source(

@@ -104,3 +104,12 @@ def test_a_query_in_an_invalid_address_is_not_quoted():
     with pytest.raises(ConfigError) as caught:
         node_urls("tcp://127.0.0.1:1?token=secret")
     assert "secret" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("addresses", "warns"),
+    [("https://a:8501,b:8501", True), ("https://a:8501,http://b:8500", False), ("a:8500,b:8500", False)],
+)
+def test_address_without_a_scheme_beside_an_https_one_causes_a_warning(caplog, addresses, warns):
+    node_urls(addresses, {})
+    assert warns == ("unencrypted" in caplog.text)
