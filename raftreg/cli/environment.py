@@ -7,11 +7,13 @@ from functools import partial
 import click
 
 from raftreg.cli.options import DATACENTER, TOKEN_FILE, find_tls
+from raftreg.cli.output import warn
 from raftreg.cli.transport import Client, CommandFailed, Timeouts, TokenSource
 from raftreg.client.environment import (
     THIS_MACHINE,
     find_variable,
     parse_node,
+    parse_nodes,
     token_place,
     token_source,
     wants_https,
@@ -68,8 +70,7 @@ def client_for(http_addr: str | None, patience: Timeouts | None = None) -> Clien
     if chosen is None:
         here = parse_node(THIS_MACHINE, is_https=wants_https(os.environ))
         return create(here, is_default=True)
-    parts = map(str.strip, chosen.split(","))
-    addresses = [parse_node(part, is_https=wants_https(os.environ)) for part in parts if part]
+    addresses = parse_nodes(chosen.split(","), os.environ, warn)
     if not addresses:
         raise ConfigError(f'expected HOST:PORT, or several separated by commas, got "{chosen}"')
     return create(*dict.fromkeys(addresses))

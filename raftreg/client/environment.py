@@ -191,6 +191,25 @@ def parse_node(text: str, *, is_https: bool = False) -> Address:
     return HttpsAddress(*address) if is_https else address
 
 
+def parse_nodes(
+    parts: Iterable[str], environ: Mapping[str, str], warn: Callable[[str], object] = _log_warning
+) -> list[Address]:
+    """Parse a list of API addresses, ignoring empty ones. Raises ConfigError.
+
+    A scheme applies only to its own address. `https://a,b` causes a warning and not an error, because released programs
+    may use such a list.
+    """
+    texts = [part.strip() for part in parts if part.strip()]
+    nodes = [parse_node(text, is_https=wants_https(environ)) for text in texts]
+    is_https = [isinstance(node, HttpsAddress) for node in nodes]
+    lacks_scheme = any("://" not in text for text in texts)
+    if lacks_scheme and any(is_https) and not all(is_https):
+        warn(
+            "An address without a scheme gets the token and all data unencrypted. Write https:// before each address."
+        )
+    return nodes
+
+
 def _reject_credentials(text: str) -> None:
     """Raise ConfigError if an address has a user name or password, without quoting it."""
     if "@" in text:
@@ -211,7 +230,7 @@ def node_urls(
     parts = addresses.split(",") if isinstance(addresses, str) else list(addresses)
     # Check all parts first, because a password may contain a comma.
     _reject_credentials("".join(parts))
-    nodes = [parse_node(part.strip(), is_https=wants_https(environ)) for part in parts if part.strip()]
+    nodes = parse_nodes(parts, environ)
     for part in parts:
         _scheme, _, rest = part.strip().rpartition("://")
         place, _, query = rest.partition("?")
@@ -222,21 +241,10 @@ def node_urls(
             _log_warning(
                 "The path in the address of %s is ignored, and requests go to /v1/. Remove the path.", host
             )
-    _warn_if_https_is_partial(parts, nodes)
     if not nodes:
         raise ConfigError("no node is named: write http://10.0.0.1:8500,http://10.0.0.2:8500")
     urls = [f"https://{node}" if isinstance(node, HttpsAddress) else f"http://{node}" for node in nodes]
     return tuple(dict.fromkeys(urls))  # without duplicates
-
-
-def _warn_if_https_is_partial(parts: list[str], nodes: list[Address]) -> None:
-    """A scheme applies only to its own address. Such a list is not rejected, because earlier releases used it."""
-    is_https = [isinstance(node, HttpsAddress) for node in nodes]
-    lacks_scheme = any(part.strip() and "://" not in part for part in parts)
-    if lacks_scheme and any(is_https) and not all(is_https):
-        _log_warning(
-            "An address without a scheme gets the token and all data unencrypted. Write https:// before each address."
-        )
 
 
 def token_source(

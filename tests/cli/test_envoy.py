@@ -119,7 +119,7 @@ def test_https_scheme_enables_tls_for_xds(monkeypatch):
         (("--xds", "a"), "write host:port"),
         (("--xds", "ftp://a:1"), "expected HOST:PORT or https://HOST:PORT"),
         (("--xds", "https://a:1", "--grpc-client", "--tls-server-name", "b"), "use that name in --xds"),
-        (("--http-addr", "https://a,b"), "use https:// for all of them"),
+        (("--http-addr", "https://a,http://b"), "use https:// for all of them"),
     ],
 )
 def test_invalid_address_is_a_one_line_error(words, text):

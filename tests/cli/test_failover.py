@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from raftreg.cli.environment import client_for
 from raftreg.cli.transport import Client, Timeouts, Unreachable
 from raftreg.client.environment import parse_node
 from raftreg.errors import ConfigError
@@ -181,3 +182,10 @@ def test_abandoned_write_resets_its_connection():
         connection, _ = server.accept()
         with connection, connection.makefile("rb") as stream, pytest.raises(ConnectionResetError):
             stream.read()
+
+
+def test_address_without_a_scheme_beside_an_https_one_causes_a_warning(capsys):
+    client_for("https://a:8501,https://b:8501")
+    assert "" == capsys.readouterr().err
+    client_for("https://a:8501,b:8501")
+    assert "unencrypted" in capsys.readouterr().err
