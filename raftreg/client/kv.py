@@ -76,6 +76,7 @@ class AsyncKeyValues:
         body = value.encode() if isinstance(value, str) else value
         if not isinstance(body, bytes | bytearray | memoryview):
             raise TypeError(f"the value of {key} is {type(value).__name__}: write bytes or text")
+        _warn_if_false(cas, key)
         parameters = {"cas": cas, "flags": flags or None}
         request = RegistryRequest(
             "PUT", f"/v1/kv/{_checked(key)}", parameters, body, headers=author_headers(None, why)
@@ -93,6 +94,7 @@ class AsyncKeyValues:
         With `cas`, raises Conflict if the key has changed, but not if it is already deleted. To detect that too,
         use `Delete` in a transaction.
         """
+        _warn_if_false(cas, key)
         parameters = {"cas": cas, "recurse": recurse}
         request = RegistryRequest(
             "DELETE", f"/v1/kv/{_checked(key)}", parameters, headers=author_headers(None, why)
@@ -265,6 +267,15 @@ def _checked(key: str | bytes | bytearray | None) -> str:
     if key is None or isinstance(key, bytes | bytearray):
         raise TypeError(f"a key must be a string, not {key!r}")
     return plain_text(key)
+
+
+def _warn_if_false(cas: int | None, key: str) -> None:
+    """False equals 0, but released programs may use it for an unconditional write. So it keeps that meaning."""
+    if cas is False:
+        log.warning(
+            "`cas=False` changes the key %r unconditionally. Pass None for that, or 0 if the key must not exist.",
+            key,
+        )
 
 
 def entry_of(row: dict[str, Any]) -> Entry:

@@ -185,3 +185,13 @@ def test_a_list_of_tags_is_not_taken_for_a_tag_that_no_instance_has(node):
 )
 def test_error_has_a_message_after_celery_has_replaced_an_argument_with_text(error):
     assert str(error).endswith("; (refused,)")
+
+
+def test_false_as_cas_writes_unconditionally_with_a_warning(node, caplog):
+    with Client(node.address) as registry:
+        registry.kv.put("cas/false", "first", cas=0)
+        assert not caplog.text
+        registry.kv.put("cas/false", "second", cas=False)
+        assert "second" == registry.kv.get("cas/false").text
+        registry.kv.delete("cas/false", cas=False)
+    assert 2 == caplog.text.count("'cas/false' unconditionally")
