@@ -20,7 +20,8 @@ from raftreg.client.loop_thread import shared_loop_thread
 def _without_request_headers() -> Iterator[None]:
     """Remove the request's credentials from aiohttp's error. Celery logs and stores its `repr`, which has them.
 
-    The headers also become plain dictionaries, because a process pool cannot pickle aiohttp's read-only ones.
+    A process pool must also be able to pickle the error. It cannot pickle aiohttp's read-only headers, the responses of
+    earlier redirects, or the part of a response that arrived before a disconnection.
     """
     try:
         yield
@@ -29,7 +30,13 @@ def _without_request_headers() -> Iterator[None]:
         error.request_info = error.request_info._replace(headers=no_headers)
         if error.headers is not None:
             error.headers = CIMultiDict(error.headers)
+        error.history = ()
         error.args = (error.request_info, error.history)
+        raise
+    except aiohttp.ServerDisconnectedError as error:
+        if not isinstance(error.message, str):
+            error.message = "Server disconnected within the headers of its response"
+            error.args = (error.message,)
         raise
 
 

@@ -450,6 +450,27 @@ def test_an_error_of_the_synchronous_session_has_no_credentials(service, node, r
     assert 503 == pickle.loads(pickle.dumps(raised.value)).status
 
 
+async def redirects_forever(request):
+    raise web.HTTPFound("/")
+
+
+async def dies_in_the_headers(request):
+    request.transport.write(b"HTTP/1.1 200 OK\r\nContent-Length: 8\r\n")
+    request.transport.close()
+    return web.Response()
+
+
+@pytest.mark.parametrize(
+    ("handler", "kind"),
+    [(redirects_forever, aiohttp.TooManyRedirects), (dies_in_the_headers, aiohttp.ServerDisconnectedError)],
+)
+def test_an_error_of_the_synchronous_session_can_be_pickled(service, node, handler, kind):
+    service.add(handler)
+    with Client(node.address) as registry, pytest.raises(kind) as raised:
+        registry.http(service.name).post("/")
+    assert isinstance(pickle.loads(pickle.dumps(raised.value)), kind)
+
+
 async def test_aiohttp_streams_a_body_that_was_read_ahead_for_a_retry(service, node):
     async def pauses(request):
         response = await _send_half(request)
