@@ -69,6 +69,7 @@ class CachedWatch:
         self._subscriptions: set[ChangeSubscription] = set()
         self._iterators = 0
         self._is_applying = False
+        self._is_paused = False  # from `pause` until the next response
         self.state = requests.watches.new_state(subject)
         self.state.on_failure = self._wakeup.notify
         self.state.callback_error = partial(first_callback_error, self._subscriptions)
@@ -119,19 +120,32 @@ class CachedWatch:
         await self._requests.watches.stop(self.state)
         self._wakeup.notify()
 
+    def pause(self) -> None:
+        """End the watch, but keep its data in case no node responds when it starts again."""
+        self._requests.watches.cancel(self.state)
+        self._is_paused = True
+
     async def load(self, timeout_s: float) -> None:
         """Wait for a response, or only briefly if there is old data in memory or on disk.
 
         Raises the reason if there is no data in the end.
         """
         is_decided = partial(self._is_decided, self.state.confirmed_at)
-        if self.has_data or self._disk_cache.is_used:
+        if self.has_data and self._is_paused:
+            await self._resume(min(timeout_s, _SLOW_NODE_S))
+        elif self.has_data or self._disk_cache.is_used:
             await self._wakeup.until(is_decided, _FALLBACK_S)
             await self._fall_back_to_disk()
             self._report_if_from_disk(_FALLBACK_S)
         if not self.has_data:
             await self._wakeup.until(is_decided, timeout_s)
         await self._finish_loading(timeout_s)
+
+    async def _resume(self, timeout_s: float) -> None:
+        """Wait for the first response after a pause. Report an outage if the old data has to do."""
+        await self._until_decided_or_all_failed(timeout_s)
+        if self._is_paused and self.is_running:
+            self.state.fail(self._error(timeout_s))
 
     async def load_current(self, timeout_s: float, is_usable: Callable[[], bool]) -> None:
         """Like `load`, but use the disk cache only once every node has failed, or after a longer wait.
@@ -281,6 +295,7 @@ class CachedWatch:
             # A first result that is empty because of a problem is not data, so that `load` raises the problem.
             if self._rows.rows or self._rows.problem is None or self.has_data:
                 await self._apply_rows()
+            self._is_paused = False
             self._rows.report(self.state)
             self._wakeup.notify()
 

@@ -205,7 +205,7 @@ class Lookups:
             if watched.watch.has_listeners or self._clock.now() - watched.used_at < _IDLE_S:
                 timer = loop.call_later(_IDLE_S / 10, check_idle)
                 return
-            self._requests.watches.cancel(watched.watch.state)
+            watched.watch.pause()
             watched.is_loaded = False
             # Instances stay, since the next lookup may come during an outage. Unknown names must not pile up.
             if not watched.instances.all:

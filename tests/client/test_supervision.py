@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import logging
+import threading
 import weakref
 from contextvars import ContextVar
 
@@ -58,7 +59,7 @@ def test_outage_is_reported_once_for_each_watch(monkeypatch, caplog):
     assert 3 == len(logged(caplog, "WARNING"))
 
 
-def test_idle_lookup_stops_its_watch_but_keeps_its_result(monkeypatch):
+def test_idle_lookup_stops_its_watch_but_keeps_its_result(monkeypatch, caplog):
     monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 0.3)
     with DevNode() as node:
         fill(node)
@@ -68,8 +69,30 @@ def test_idle_lookup_stops_its_watch_but_keeps_its_result(monkeypatch):
         register(node, 2)
         eventually(lambda: len(registry.lookup("db")) == 2)
         eventually(lambda: not registry.health().watches)
+        assert not logged(caplog, "WARNING")
+    monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 600)
     with registry:
         assert 2 == len(registry.lookup("db"))
+        assert "no registry node responded" in registry.health().watches[0].error
+
+
+def test_idle_lookup_waits_for_a_slow_node(monkeypatch):
+    monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 0.3)
+    monkeypatch.setattr("raftreg.client.cached_watch._SLOW_NODE_S", 5)
+    with DevNode() as node, Client(node.address) as registry:
+        fill(node)
+        registry.lookup("db")
+        eventually(lambda: not registry.health().watches)
+        monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 600)
+        register(node, 2)
+        is_stalled = threading.Event()
+        stall = threading.Thread(
+            target=node.in_one_turn, args=(is_stalled.set, lambda: threading.Event().wait(1))
+        )
+        stall.start()
+        is_stalled.wait()
+        assert 2 == len(registry.lookup("db"))
+        stall.join()
 
 
 def test_invalid_setting_shows_in_health(node):
@@ -170,4 +193,4 @@ async def test_watch_starts_with_a_task_factory_that_takes_no_context():
         watches.start(watches.new_state("lookup of web"), run)
     finally:
         loop.set_task_factory(None)
-    await until(has_run.is_set)
+    assert await asyncio.wait_for(has_run.wait(), 10)
