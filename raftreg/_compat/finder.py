@@ -30,6 +30,7 @@ def _table() -> str:
     # Unlike `open`, the module's loader can read from a zip archive too.
     loader: Any = __spec__.loader
     content: bytes = loader.get_data(os.path.join(_HERE, "names.txt"))
+    # Git may have checked the file out with CRLF line ends.
     return "\n" + "\n".join(content.decode().splitlines())
 
 

@@ -333,7 +333,8 @@ class AsyncClient:
 
         Without `since`, the stream starts when the iteration does, and not at this call.
         `kind` is node, service, check, key, session, event, query, config, rule or rollout. `under` selects keys by
-        prefix, and `values` includes their values. Raises TooOld if `since` is older than the event buffer.
+        prefix, and `values` includes their values. An empty list is no filter, like None.
+        Raises TooOld if `since` is older than the event buffer.
         """
         filters = {"kind": kind, "service": service, "node": node, "under": under, "values": values}
         return changes(self._requests, since, filters)

@@ -494,20 +494,22 @@ async def test_a_stream_in_an_interceptor_survives_the_removal_of_its_instance(n
         assert [b"hello"] == [response async for response in call]
 
 
+class FailingInterceptor(grpc.aio.UnaryUnaryClientInterceptor):
+    async def intercept_unary_unary(self, continuation, details, request):
+        raise ConnectionError("no token")
+
+
+def open_failing_channel(place):
+    return grpc.aio.insecure_channel(place, interceptors=[FailingInterceptor()])
+
+
 async def test_a_channel_closes_after_an_interceptor_has_raised(node, monkeypatch):
-    class TokenFetcher(grpc.aio.UnaryUnaryClientInterceptor):
-        async def intercept_unary_unary(self, continuation, details, request):
-            raise ConnectionError("no token")
-
-    def open_channel(place):
-        return grpc.aio.insecure_channel(place, interceptors=[TokenFetcher()])
-
     def done_as_in_grpcio_1_80(call):
         raise ConnectionError("no token")
 
     async with greeter(b"one") as port, AsyncClient(node.address) as registry:
         node.register("tokenless", port)
-        channel = plugins.grpc.channel("tokenless", registry=registry, open_channel=open_channel)
+        channel = plugins.grpc.channel("tokenless", registry=registry, open_channel=open_failing_channel)
         call = channel.unary_unary("/shop.Greeter/Greet")(b"")
         with pytest.raises(ConnectionError):
             await call
@@ -517,19 +519,14 @@ async def test_a_channel_closes_after_an_interceptor_has_raised(node, monkeypatc
 
 
 async def test_a_channel_closes_if_an_interceptor_raises_during_the_grace_period(node, monkeypatch):
-    class TokenFetcher(grpc.aio.UnaryUnaryClientInterceptor):
-        async def intercept_unary_unary(self, continuation, details, request):
-            raise ConnectionError("no token")
-
-    def open_channel(place):
-        return grpc.aio.insecure_channel(place, interceptors=[TokenFetcher()])
-
     def cancel_as_in_grpcio_1_80(call):
         raise ConnectionError("no token")
 
     async with greeter(b"one") as port, AsyncClient(node.address) as registry:
         node.register("tokenless-at-close", port)
-        channel = plugins.grpc.channel("tokenless-at-close", registry=registry, open_channel=open_channel)
+        channel = plugins.grpc.channel(
+            "tokenless-at-close", registry=registry, open_channel=open_failing_channel
+        )
         call = channel.unary_unary("/shop.Greeter/Greet")(b"")
         with monkeypatch.context() as patch:
             patch.setattr("grpc.aio._interceptor.InterceptedCall.cancel", cancel_as_in_grpcio_1_80)
