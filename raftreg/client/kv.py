@@ -95,7 +95,7 @@ class AsyncKeyValues:
         use `Delete` in a transaction.
         """
         _warn_if_false(cas, key)
-        parameters = {"cas": cas, "recurse": recurse}
+        parameters = {"cas": cas, "recurse": bool(recurse)}
         request = RegistryRequest(
             "DELETE", f"/v1/kv/{_checked(key)}", parameters, headers=author_headers(None, why)
         )

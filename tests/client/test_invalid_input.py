@@ -195,3 +195,12 @@ def test_false_as_cas_writes_unconditionally_with_a_warning(node, caplog):
         assert "second" == registry.kv.get("cas/false").text
         registry.kv.delete("cas/false", cas=False)
     assert 2 == caplog.text.count("'cas/false' unconditionally")
+
+
+@pytest.mark.parametrize("recurse", [0, ""])
+def test_any_false_value_of_recurse_deletes_only_one_key(node, recurse):
+    with Client(node.address) as registry:
+        registry.kv.put("recurse/1", "a")
+        registry.kv.put("recurse/10", "b")
+        registry.kv.delete("recurse/1", recurse=recurse)
+        assert ["recurse/10"] == [entry.key for entry in registry.kv.list("recurse/")]
