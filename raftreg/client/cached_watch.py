@@ -63,13 +63,13 @@ class CachedWatch:
         self._applied: list[Row] | None = None
         self._stored: list[Row] | None = None
         self._has_written = False  # whether a response has been passed to the disk cache
-        self._latest: Reply | None = None
+        self._latest: Reply | None = None  # None until the first response, and again after `pause`
         self._updating = asyncio.Lock()
         self._wakeup = Wakeup()
         self._subscriptions: set[ChangeSubscription] = set()
         self._iterators = 0
         self._is_applying = False
-        self._is_paused = False  # from `pause` until the next response
+        self._loading_since: float | None = None  # when the first call of `load` began
         self.state = requests.watches.new_state(subject)
         self.state.on_failure = self._wakeup.notify
         self.state.callback_error = partial(first_callback_error, self._subscriptions)
@@ -123,7 +123,11 @@ class CachedWatch:
     def pause(self) -> None:
         """End the watch, but keep its data in case no node responds when it starts again."""
         self._requests.watches.cancel(self.state)
-        self._is_paused = True
+        self._latest = None
+        self._loading_since = None
+        # These failures would end the next `load` before a node has had time to respond.
+        self.state.forget_failure()
+        self._rows.request.tries.clear()
 
     async def load(self, timeout_s: float) -> None:
         """Wait for a response, or only briefly if there is old data in memory or on disk.
@@ -131,21 +135,18 @@ class CachedWatch:
         Raises the reason if there is no data in the end.
         """
         is_decided = partial(self._is_decided, self.state.confirmed_at)
-        if self.has_data and self._is_paused:
-            await self._resume(min(timeout_s, _SLOW_NODE_S))
-        elif self.has_data or self._disk_cache.is_used:
-            await self._wakeup.until(is_decided, _FALLBACK_S)
+        # Calls share the wait. Otherwise those with a shorter timeout of their own would never get the old data.
+        now = self._requests.clock.now()
+        if self._loading_since is None or self.state.has_moved:
+            self._loading_since = now
+            self.state.has_moved = False
+        if self.has_data or self._disk_cache.is_used:
+            await self._wakeup.until(is_decided, self._loading_since + _FALLBACK_S - now)
             await self._fall_back_to_disk()
-            self._report_if_from_disk(_FALLBACK_S)
+            self._report_if_unconfirmed(_FALLBACK_S)
         if not self.has_data:
             await self._wakeup.until(is_decided, timeout_s)
         await self._finish_loading(timeout_s)
-
-    async def _resume(self, timeout_s: float) -> None:
-        """Wait for the first response after a pause. Report an outage if the old data has to do."""
-        await self._until_decided_or_all_failed(timeout_s)
-        if self._is_paused and self.is_running:
-            self.state.fail(self._error(timeout_s))
 
     async def load_current(self, timeout_s: float, is_usable: Callable[[], bool]) -> None:
         """Like `load`, but use the disk cache only once every node has failed, or after a longer wait.
@@ -168,7 +169,7 @@ class CachedWatch:
             await self._wakeup.until(is_decided, max(0.0, began + timeout_s - clock.now()))
         if not can_start():
             raise self._error(timeout_s)
-        self._report_if_from_disk(round(clock.now() - began, 1))
+        self._report_if_unconfirmed(round(clock.now() - began, 1))
         await self._finish_loading(timeout_s)
 
     async def _until_decided_or_all_failed(self, timeout_s: float) -> None:
@@ -181,8 +182,8 @@ class CachedWatch:
             if is_done or self._have_all_nodes_failed:
                 return
 
-    def _report_if_from_disk(self, waited_s: float) -> None:
-        """Report the outage now, because a short program would end before the watch does so."""
+    def _report_if_unconfirmed(self, waited_s: float) -> None:
+        """Report old data now, because a short program would end before the watch does so."""
         if self.has_data and not self._has_response:
             self.state.fail(self._error(waited_s))
 
@@ -295,7 +296,6 @@ class CachedWatch:
             # A first result that is empty because of a problem is not data, so that `load` raises the problem.
             if self._rows.rows or self._rows.problem is None or self.has_data:
                 await self._apply_rows()
-            self._is_paused = False
             self._rows.report(self.state)
             self._wakeup.notify()
 

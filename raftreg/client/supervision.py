@@ -112,6 +112,11 @@ class WatchState:
             self._warn(_printable(warning.rstrip()))
         self.on_failure()
 
+    def forget_failure(self) -> None:
+        """End an outage without confirming the data, so that the next failure is logged again."""
+        self.failure = None
+        self._reported_kinds = set()
+
     def fail_without_warning(self, cause: str) -> None:
         """Record an outage that the caller has logged itself."""
         self.failure = cause

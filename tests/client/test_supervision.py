@@ -3,8 +3,8 @@
 import asyncio
 import gc
 import logging
-import threading
 import weakref
+from contextlib import suppress
 from contextvars import ContextVar
 
 import pytest
@@ -76,23 +76,47 @@ def test_idle_lookup_stops_its_watch_but_keeps_its_result(monkeypatch, caplog):
         assert "no registry node responded" in registry.health().watches[0].error
 
 
-def test_idle_lookup_waits_for_a_slow_node(monkeypatch):
+async def has_instances_in_time(registry):
+    """Look up a service repeatedly, each time with a timeout that is shorter than the wait for a node."""
+    for _ in range(100):
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0.1):
+                return bool(await registry.lookup("db"))
+    return False
+
+
+async def test_calls_with_a_short_timeout_get_an_idle_lookup_in_an_outage(monkeypatch):
     monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 0.3)
-    monkeypatch.setattr("raftreg.client.cached_watch._SLOW_NODE_S", 5)
-    with DevNode() as node, Client(node.address) as registry:
+    with DevNode() as node:
         fill(node)
+        registry = AsyncClient(node.address)
+        await registry.lookup("db")
+        await until(lambda: not registry.health().watches)
+    monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 600)
+    async with registry:
+        assert await has_instances_in_time(registry)
+
+
+async def test_calls_with_a_short_timeout_get_a_stored_lookup_in_an_outage(tmp_path):
+    with DevNode() as node:
+        fill(node)
+        async with AsyncClient(node.address, cache_dir=tmp_path) as registry:
+            await registry.lookup("db")
+            await until(lambda: list(tmp_path.glob("cluster-*.json")))
+    async with AsyncClient(node.address, cache_dir=tmp_path) as registry:
+        assert await has_instances_in_time(registry)
+
+
+def test_idle_lookup_forgets_a_failure_from_before_its_pause(monkeypatch):
+    monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 3)
+    with DevNode() as node:
+        fill(node)
+        registry = Client(node.address)
         registry.lookup("db")
+    with DevNode(http=node.address) as replacement, registry:
         eventually(lambda: not registry.health().watches)
-        monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 600)
-        register(node, 2)
-        is_stalled = threading.Event()
-        stall = threading.Thread(
-            target=node.in_one_turn, args=(is_stalled.set, lambda: threading.Event().wait(1))
-        )
-        stall.start()
-        is_stalled.wait()
+        register(replacement, 2)
         assert 2 == len(registry.lookup("db"))
-        stall.join()
 
 
 def test_invalid_setting_shows_in_health(node):
