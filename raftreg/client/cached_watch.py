@@ -9,7 +9,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
 
-from raftreg.client.blocking_queries import FollowedRows, Row, may_be_filtered, responses
+from raftreg.client.blocking_queries import FollowedRows, Interruption, Row, may_be_filtered, responses
 from raftreg.client.disk_cache import DiskCache
 from raftreg.client.errors import Unavailable
 from raftreg.client.failover import Reply, Try
@@ -86,8 +86,8 @@ class CachedWatch:
     def has_listeners(self) -> bool:
         return bool(self._subscriptions or self._iterators)
 
-    async def follow(self) -> None:
-        """Keep the data current. Pass this to `WatchSupervisor.start`."""
+    async def follow(self, interruption: Interruption | None = None) -> None:
+        """Keep the data current. Pass this to `WatchSupervisor.start`. `responses` explains `interruption`."""
         # After a fork, the previous lock may be held by a task that never continues.
         self._updating = asyncio.Lock()
         for subscription in list(self._subscriptions):
@@ -100,7 +100,7 @@ class CachedWatch:
         try:
             latest_when_sent = self._latest
             # Each iteration sends a query. `refresh` may accept a newer response while that query is in flight.
-            async for reply in responses(self._requests, self._rows.request, self.state):
+            async for reply in responses(self._requests, self._rows.request, self.state, interruption):
                 await self._accept(reply, latest_when_sent=latest_when_sent)
                 if writer.done():
                     writer.result()  # raises its error, which restarts the watch

@@ -16,7 +16,7 @@ from raftreg.client.load_balancing import Calls, Picker, choose_instance
 from raftreg.client.loop_thread import on_loop
 from raftreg.client.records import Instances, ServiceInstance, instances_from_rows, plain_text
 from raftreg.client.subscriptions import ChangeSubscription
-from raftreg.client.transport import Requests
+from raftreg.client.transport import WAIT_S, Requests
 from raftreg.errors import Denied, RaftregError
 
 log = logging.getLogger("raftreg.client")
@@ -50,6 +50,7 @@ class _WatchedService:
         self.instances = Instances(name, healthy=(), all=(), age=0.0)
         self.used_at = requests.clock.now()
         self.is_loaded = False  # whether a lookup may return without waiting
+        self._next_interruption_at = requests.clock.now()
         request = RegistryRequest("GET", f"/v1/health/service/{name}", {"dc": dc})
         self.watch = CachedWatch(
             requests,
@@ -68,6 +69,16 @@ class _WatchedService:
         if tag is None:
             return Instances(self.name, cached.healthy, cached.all, age)
         return Instances(self.name, _with_tag(cached.healthy, tag), _with_tag(cached.all, tag), age)
+
+    async def until_call_fails(self) -> None:
+        """Wait for a failed call. It may mean that the instance has left, and that the watch's node hangs.
+
+        This returns at most once per `WAIT_S`, so a failing service can only double the load of its watches.
+        """
+        clock = self.calls.clock
+        await asyncio.sleep(self._next_interruption_at - clock.now())
+        await self.calls.until_failure()
+        self._next_interruption_at = clock.now() + WAIT_S
 
     async def _apply(self, rows: list[Row]) -> None:
         instances = instances_from_rows(rows)
@@ -213,7 +224,7 @@ class Lookups:
 
         timer = loop.call_later(0, check_idle)
         try:
-            await watched.watch.follow()
+            await watched.watch.follow(watched.until_call_fails)
         finally:
             timer.cancel()
 

@@ -3,12 +3,15 @@
 A picker receives the candidate instances, in a stable order, and this program's call statistics.
 """
 
+import asyncio
 import hashlib
 import itertools
 import math
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from raftreg.client.errors import NoInstance
@@ -123,6 +126,13 @@ class Calls:
         self._usual_latency_s: float | None = None
         self._ejections_end_at = -math.inf
         self._succeeded_at = -math.inf
+        self._on_next_failure: Callable[[], object] | None = None
+
+    async def until_failure(self) -> None:
+        """Wait until a call fails, in any thread. Only the latest waiter is woken."""
+        has_failed = asyncio.Event()
+        self._on_next_failure = partial(asyncio.get_running_loop().call_soon_threadsafe, has_failed.set)
+        await has_failed.wait()
 
     def next_turn(self, instances: Sequence[ServiceInstance] = ()) -> int:
         """Advance and return the round-robin counter of these candidates.
@@ -183,6 +193,14 @@ class Calls:
         elif succeeded is not None:
             stats.record_failure(began, now, self._succeeded_at)
             self._ejections_end_at = max(self._ejections_end_at, stats.ejected_at + stats.ejection_s)
+            self._notify_of_failure()
+
+    def _notify_of_failure(self) -> None:
+        notify = self._on_next_failure
+        self._on_next_failure = None
+        if notify is not None:
+            with suppress(RuntimeError):  # The waiter's event loop may be closed.
+                notify()
 
     def cancel(self, instance: ServiceInstance, began: float) -> None:
         """End a cancelled call. Timeouts arrive as cancellations, so an overdue call counts as a failure."""

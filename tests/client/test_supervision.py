@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import json
 import logging
 import weakref
 from contextlib import suppress
@@ -14,7 +15,8 @@ from raftreg.client.supervision import describe_failure
 from raftreg.client.watch import WatchSupervisor
 from raftreg.clock import SystemClock
 from tests.asynchronous import until
-from tests.client.following import Consumer, Follower, Pool, eventually, fill, logged, register
+from tests.client.following import Consumer, Follower, Pool, call, eventually, fill, logged, register
+from tests.client.nodes import answering, nodes, silent
 from tests.dev_node import DevNode
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("short_waits")]
@@ -117,6 +119,36 @@ def test_idle_lookup_forgets_a_failure_from_before_its_pause(monkeypatch):
         eventually(lambda: not registry.health().watches)
         register(replacement, 2)
         assert 2 == len(registry.lookup("db"))
+
+
+async def fail_a_call(registry):
+    with suppress(ConnectionError):
+        async with registry.using("db"):
+            raise ConnectionError
+
+
+async def test_failed_call_ends_a_blocking_query_that_hangs_but_not_every_one(monkeypatch):
+    monkeypatch.setattr("raftreg.client.transport._SILENT_S", 600)
+    monkeypatch.setattr("raftreg.client.discovery.WAIT_S", 600)
+    with DevNode() as node:
+        register(node, 1)
+        rows = call(node, "GET", "health/service/db")
+
+    async def hangs_in_blocking_queries(seen):
+        respond = silent if "index=" in seen.line else answering(200, json.dumps(rows), X_Consul_Index="1")
+        return await respond(seen)
+
+    async with nodes(hangs_in_blocking_queries) as found, AsyncClient(found.urls) as registry:
+        await registry.lookup("db")
+        await until(lambda: len(found.seen) == 2)
+        rows[0]["Service"]["Port"] = 2
+        await fail_a_call(registry)
+        await until(lambda: len(found.seen) == 4)
+        assert 2 == (await registry.pick("db")).port
+
+        await fail_a_call(registry)
+        await asyncio.sleep(0.3)
+        assert 4 == len(found.seen)
 
 
 def test_invalid_setting_shows_in_health(node):
