@@ -3,7 +3,7 @@
 import asyncio
 import math
 from collections import defaultdict
-from collections.abc import AsyncGenerator, Callable, Coroutine, Hashable, Iterable
+from collections.abc import AsyncGenerator, Callable, Hashable, Iterable
 from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple
 
@@ -22,18 +22,13 @@ _PERMISSIONS_LENGTH_MAX: Final = 2000  # bytes in one URL, before escaping
 _LISTED_MAX: Final = 5
 
 Row = dict[str, Any]
-# Returns once there is a sign that a watch's data is out of date.
-Interruption = Callable[[], Coroutine[Any, Any, None]]
 
 
-async def responses(
-    requests: Requests, request: RegistryRequest, state: WatchState, interruption: Interruption | None = None
-) -> AsyncGenerator[Reply]:
+async def responses(requests: Requests, request: RegistryRequest, state: WatchState) -> AsyncGenerator[Reply]:
     """Yield the current response, then each new one. An unchanged response is repeated about every 10 s.
 
     Failures are reported to `state` and retried. The caller calls `state.confirm` once it has used a response.
     The reads are linearizable, so a node that has just started cannot return an empty list.
-    `interruption` ends a blocking query early, in case its node hangs.
     """
     clock = requests.clock
     index = 0
@@ -42,7 +37,7 @@ async def responses(
     while True:
         began = clock.now()
         try:
-            reply = await _next_response(requests, request, index, interruption)
+            reply = await _next_response(requests, request, index)
         except Unavailable as error:
             index = 0
             state.fail(error)
@@ -71,30 +66,11 @@ def leave_node_after(requests: Requests, error: RaftregError) -> None:
         requests.nodes.failed(requests.nodes.in_order()[0])
 
 
-async def _next_response(
-    requests: Requests, request: RegistryRequest, index: int, interruption: Interruption | None
-) -> Reply:
-    """Run a blocking query on `index`. If that is 0 or no response comes, read from any node without blocking."""
-    reply = await _blocking_query(requests, request, index, interruption) if index else None
+async def _next_response(requests: Requests, request: RegistryRequest, index: int) -> Reply:
+    """Run a blocking query on `index`. If that is 0 or the node fails, read from any node without blocking."""
+    reply = await requests.watch_once(request, index) if index else None
     # After a failure, only a read that does not block can tell a silent node from an unchanged result.
     return reply or await requests.send(request, OUTAGE_S)
-
-
-async def _blocking_query(
-    requests: Requests, request: RegistryRequest, index: int, interruption: Interruption | None
-) -> Reply | None:
-    """Return the response, or None if the node fails or the query is interrupted."""
-    if interruption is None:
-        return await requests.watch_once(request, index)
-    query = asyncio.create_task(requests.watch_once(request, index))
-    interrupted = asyncio.create_task(interruption())
-    try:
-        await asyncio.wait([query, interrupted], return_when=asyncio.FIRST_COMPLETED)
-        return query.result() if query.done() else None
-    finally:
-        if not query.get_loop().is_closed():
-            query.cancel()
-            interrupted.cancel()
 
 
 def barrier_request() -> RegistryRequest:

@@ -9,7 +9,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
 
-from raftreg.client.blocking_queries import FollowedRows, Interruption, Row, may_be_filtered, responses
+from raftreg.client.blocking_queries import FollowedRows, Row, may_be_filtered, responses
 from raftreg.client.disk_cache import DiskCache
 from raftreg.client.errors import Unavailable
 from raftreg.client.failover import Reply, Try
@@ -86,8 +86,8 @@ class CachedWatch:
     def has_listeners(self) -> bool:
         return bool(self._subscriptions or self._iterators)
 
-    async def follow(self, interruption: Interruption | None = None) -> None:
-        """Keep the data current. Pass this to `WatchSupervisor.start`. `responses` explains `interruption`."""
+    async def follow(self) -> None:
+        """Keep the data current. Pass this to `WatchSupervisor.start`."""
         # After a fork, the previous lock may be held by a task that never continues.
         self._updating = asyncio.Lock()
         for subscription in list(self._subscriptions):
@@ -100,7 +100,7 @@ class CachedWatch:
         try:
             latest_when_sent = self._latest
             # Each iteration sends a query. `refresh` may accept a newer response while that query is in flight.
-            async for reply in responses(self._requests, self._rows.request, self.state, interruption):
+            async for reply in responses(self._requests, self._rows.request, self.state):
                 await self._accept(reply, latest_when_sent=latest_when_sent)
                 if writer.done():
                     writer.result()  # raises its error, which restarts the watch
@@ -135,6 +135,8 @@ class CachedWatch:
         Raises the reason if there is no data in the end.
         """
         is_decided = partial(self._is_decided, self.state.confirmed_at)
+        # The watch cannot send its query until all calls of a batch have begun, so that time must not count.
+        await asyncio.sleep(0)
         # Calls share the wait. Otherwise those with a shorter timeout of their own would never get the old data.
         now = self._requests.clock.now()
         if self._loading_since is None or self.state.has_moved:
@@ -184,7 +186,8 @@ class CachedWatch:
 
     def _report_if_unconfirmed(self, waited_s: float) -> None:
         """Report old data now, because a short program would end before the watch does so."""
-        if self.has_data and not self._has_response:
+        # Each report wakes all waiting calls, so a report from each of them would take quadratic time.
+        if self.has_data and not self._has_response and self.state.failure is None:
             self.state.fail(self._error(waited_s))
 
     @property

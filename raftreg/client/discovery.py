@@ -7,7 +7,7 @@ from contextlib import aclosing, suppress
 from functools import partial
 from typing import Final
 
-from raftreg.client.blocking_queries import FollowedRows, Row, RowKind
+from raftreg.client.blocking_queries import OUTAGE_S, FollowedRows, Row, RowKind
 from raftreg.client.cached_watch import CachedWatch
 from raftreg.client.disk_cache import DiskCache
 from raftreg.client.errors import Unavailable
@@ -50,7 +50,6 @@ class _WatchedService:
         self.instances = Instances(name, healthy=(), all=(), age=0.0)
         self.used_at = requests.clock.now()
         self.is_loaded = False  # whether a lookup may return without waiting
-        self._next_interruption_at = requests.clock.now()
         request = RegistryRequest("GET", f"/v1/health/service/{name}", {"dc": dc})
         self.watch = CachedWatch(
             requests,
@@ -70,15 +69,16 @@ class _WatchedService:
             return Instances(self.name, cached.healthy, cached.all, age)
         return Instances(self.name, _with_tag(cached.healthy, tag), _with_tag(cached.all, tag), age)
 
-    async def until_call_fails(self) -> None:
-        """Wait for a failed call. It may mean that the instance has left, and that the watch's node hangs.
-
-        This returns at most once per `WAIT_S`, so a failing service can only double the load of its watches.
-        """
-        clock = self.calls.clock
-        await asyncio.sleep(self._next_interruption_at - clock.now())
-        await self.calls.until_failure()
-        self._next_interruption_at = clock.now() + WAIT_S
+    async def refresh_after_failed_calls(self) -> None:
+        """Read the instances again when a call fails. Its instance may have left while the watch's node hangs."""
+        while True:
+            await self.calls.until_failure()
+            previous = self.instances
+            with suppress(RaftregError):  # The watch reports its own failures.
+                await self.watch.refresh(OUTAGE_S)
+            if self.instances is previous:
+                # With this pause, a failing service can only double the load of its watches.
+                await asyncio.sleep(WAIT_S)
 
     async def _apply(self, rows: list[Row]) -> None:
         instances = instances_from_rows(rows)
@@ -223,10 +223,13 @@ class Lookups:
                 self._watched.pop(watched.name, None)
 
         timer = loop.call_later(0, check_idle)
+        refresher = asyncio.create_task(watched.refresh_after_failed_calls(), name="raftreg: failed calls")
         try:
-            await watched.watch.follow(watched.until_call_fails)
+            await watched.watch.follow()
         finally:
             timer.cancel()
+            if not loop.is_closed():
+                refresher.cancel()
 
     async def _refresh(self, watch: CachedWatch, max_age: float) -> None:
         """Query a node, and raise unless that gives a result of at most `max_age` seconds."""

@@ -282,6 +282,8 @@ class LoopThread:
         for descriptor in self._loop.descriptors():
             os.dup2(devnull, descriptor, inheritable=False)
         os.close(devnull)
+        # A daemon closes and reuses all descriptors, so waking this loop would write to one of its sockets.
+        self._loop._csock.detach()  # type: ignore[attr-defined]  # asyncio has no public API for this
         for task in asyncio.all_tasks(self._loop):
             task._log_destroy_pending = False  # type: ignore[attr-defined]  # as asyncio does for tasks that it drops
 

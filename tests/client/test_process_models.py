@@ -530,6 +530,23 @@ def test_callback_continues_in_a_child_that_closes_all_descriptors(run):
     assert "0" == run(program)
 
 
+def test_waking_the_loop_of_the_parent_writes_to_no_socket_of_a_daemon(run):
+    """A failed call does that, until the child's lookup has had a response."""
+    program = """
+        import select
+        from raftreg.client.loop_thread import shared_loop_thread
+        parent_loop = shared_loop_thread()
+        if os.fork() == 0:
+            os.closerange(3, 1000)
+            sockets = [end for _ in range(20) for end in socket.socketpair()]
+            parent_loop.call_soon(print)
+            readable, _, _ = select.select(sockets, [], [], 0)
+            os._exit(len(readable))
+        print(os.wait()[1])
+    """
+    assert "0" == run(program)
+
+
 @pytest.mark.parametrize("function", ["callback", "ready"])
 @pytest.mark.parametrize("first", ["", "from gevent import monkey; monkey.patch_all()"])
 def test_a_child_does_not_inherit_a_mutex_that_a_function_of_the_application_holds(run, function, first):

@@ -4,6 +4,7 @@ import asyncio
 import gc
 import json
 import logging
+import time
 import weakref
 from contextlib import suppress
 from contextvars import ContextVar
@@ -109,6 +110,39 @@ async def test_calls_with_a_short_timeout_get_a_stored_lookup_in_an_outage(tmp_p
         assert await has_instances_in_time(registry)
 
 
+async def test_batch_of_calls_reports_an_outage_once(monkeypatch):
+    monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 0.3)
+    with DevNode() as node:
+        fill(node)
+        registry = AsyncClient(node.address)
+        await registry.lookup("db")
+        await until(lambda: not registry.health().watches)
+    monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 600)
+    reports = []
+    registry._lookups._watched["db"].watch.state.on_failure = lambda: reports.append(None)
+    async with registry:
+        await asyncio.gather(*(registry.lookup("db") for _ in range(50)))
+    assert 1 == len(reports)
+
+
+@pytest.mark.real_time
+async def test_batch_that_is_slow_to_begin_gets_current_instances_after_a_pause(monkeypatch):
+    monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 0.3)
+
+    async def compute_and_look_up(registry):
+        time.sleep(0.1)  # noqa: ASYNC251  # stands for work that occupies the event loop
+        return len(await registry.lookup("db"))
+
+    with DevNode() as node:
+        fill(node)
+        async with AsyncClient(node.address) as registry:
+            await registry.lookup("db")
+            await until(lambda: not registry.health().watches)
+            monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 600)
+            register(node, 2)
+            assert {2} == set(await asyncio.gather(*(compute_and_look_up(registry) for _ in range(7))))
+
+
 def test_idle_lookup_forgets_a_failure_from_before_its_pause(monkeypatch):
     monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 3)
     with DevNode() as node:
@@ -127,7 +161,7 @@ async def fail_a_call(registry):
             raise ConnectionError
 
 
-async def test_failed_call_ends_a_blocking_query_that_hangs_but_not_every_one(monkeypatch):
+async def test_failed_call_refreshes_a_lookup_whose_node_hangs_until_nothing_changes(monkeypatch):
     monkeypatch.setattr("raftreg.client.transport._SILENT_S", 600)
     monkeypatch.setattr("raftreg.client.discovery.WAIT_S", 600)
     with DevNode() as node:
@@ -135,20 +169,45 @@ async def test_failed_call_ends_a_blocking_query_that_hangs_but_not_every_one(mo
         rows = call(node, "GET", "health/service/db")
 
     async def hangs_in_blocking_queries(seen):
-        respond = silent if "index=" in seen.line else answering(200, json.dumps(rows), X_Consul_Index="1")
-        return await respond(seen)
+        if "index=" in seen.line:
+            return await silent(seen)
+        # The index grows with each read.
+        return await answering(200, json.dumps(rows), X_Consul_Index=str(len(found.seen)))(seen)
 
     async with nodes(hangs_in_blocking_queries) as found, AsyncClient(found.urls) as registry:
         await registry.lookup("db")
         await until(lambda: len(found.seen) == 2)
         rows[0]["Service"]["Port"] = 2
         await fail_a_call(registry)
-        await until(lambda: len(found.seen) == 4)
-        assert 2 == (await registry.pick("db")).port
+        async with asyncio.timeout(30):
+            async for instances in registry.watch("db"):
+                if instances[0].port == 2:
+                    break
 
+        await fail_a_call(registry)
+        await until(lambda: len(found.seen) == 4)
         await fail_a_call(registry)
         await asyncio.sleep(0.3)
         assert 4 == len(found.seen)
+
+
+async def test_failed_calls_need_no_new_connection_to_a_node_that_works(monkeypatch):
+    monkeypatch.setattr("raftreg.client.discovery.WAIT_S", 0)
+    with DevNode() as node:
+        register(node, 1)
+        async with AsyncClient(node.address) as registry:
+            await registry.lookup("db")
+            await asyncio.sleep(0.2)
+            await registry.kv.put("key", "opens a second connection")
+
+            async def cannot_resolve(*arguments, **options):
+                raise OSError("Temporary failure in name resolution")
+
+            monkeypatch.setattr("aiohttp.TCPConnector._resolve_host", cannot_resolve)
+            for _ in range(3):
+                await fail_a_call(registry)
+                await asyncio.sleep(0.6)
+            assert await registry.kv.put("key", "still has that connection")
 
 
 def test_invalid_setting_shows_in_health(node):
