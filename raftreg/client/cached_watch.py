@@ -64,6 +64,7 @@ class CachedWatch:
         self._stored: list[Row] | None = None
         self._has_written = False  # whether a response has been passed to the disk cache
         self._latest: Reply | None = None  # None until the first response, and again after `pause`
+        self._followed_index = 0  # of the latest response to `follow`
         self._updating = asyncio.Lock()
         self._wakeup = Wakeup()
         self._subscriptions: set[ChangeSubscription] = set()
@@ -86,6 +87,11 @@ class CachedWatch:
     def has_listeners(self) -> bool:
         return bool(self._subscriptions or self._iterators)
 
+    @property
+    def is_query_behind(self) -> bool:
+        """Whether `refresh` has found a change that the blocking query has not reported."""
+        return self._latest is not None and self._latest.index > self._followed_index
+
     async def follow(self) -> None:
         """Keep the data current. Pass this to `WatchSupervisor.start`."""
         # After a fork, the previous lock may be held by a task that never continues.
@@ -101,6 +107,7 @@ class CachedWatch:
             latest_when_sent = self._latest
             # Each iteration sends a query. `refresh` may accept a newer response while that query is in flight.
             async for reply in responses(self._requests, self._rows.request, self.state):
+                self._followed_index = reply.index
                 await self._accept(reply, latest_when_sent=latest_when_sent)
                 if writer.done():
                     writer.result()  # raises its error, which restarts the watch
@@ -227,6 +234,7 @@ class CachedWatch:
 
     async def catch_up(self) -> None:
         """On a new event loop, wait briefly for a response. That loop may end before the watch would get one."""
+        await asyncio.sleep(0)  # As in `load`, the time that a batch of calls takes to begin must not count.
         await self._wakeup.until(lambda: not self.state.has_moved, _FALLBACK_S)
         self.state.has_moved = False
 

@@ -23,6 +23,7 @@ log = logging.getLogger("raftreg.client")
 
 _IDLE_S: Final = 600.0  # stop watching a service that is not looked up for this long
 _HEARTBEAT_S: Final = 1.5  # the age that a current copy of another datacenter may report
+_POLL_S: Final = 0.5  # between reads while a blocking query hangs
 
 
 def _identify(row: Row) -> tuple[object, ...]:
@@ -74,11 +75,20 @@ class _WatchedService:
         while True:
             await self.calls.until_failure()
             previous = self.instances
-            with suppress(RaftregError):  # The watch reports its own failures.
-                await self.watch.refresh(OUTAGE_S)
+            await self._refresh()
             if self.instances is previous:
                 # With this pause, a failing service can only double the load of its watches.
                 await asyncio.sleep(WAIT_S)
+                continue
+            await asyncio.sleep(_POLL_S)
+            # The result may lack an instance that is restarting, and no failed call would show that it is back.
+            while self.watch.is_query_behind and self.watch.state.failure is None:
+                await self._refresh()
+                await asyncio.sleep(_POLL_S)
+
+    async def _refresh(self) -> None:
+        with suppress(RaftregError):  # The watch reports its own failures.
+            await self.watch.refresh(OUTAGE_S)
 
     async def _apply(self, rows: list[Row]) -> None:
         instances = instances_from_rows(rows)

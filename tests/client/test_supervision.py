@@ -143,6 +143,24 @@ async def test_batch_that_is_slow_to_begin_gets_current_instances_after_a_pause(
             assert {2} == set(await asyncio.gather(*(compute_and_look_up(registry) for _ in range(7))))
 
 
+@pytest.mark.real_time
+def test_batch_that_is_slow_to_begin_gets_current_instances_in_a_new_event_loop():
+    async def compute_and_look_up():
+        time.sleep(0.1)  # noqa: ASYNC251  # stands for work that occupies the event loop
+        return len(await registry.lookup("db"))
+
+    async def run_batch():
+        async with registry:
+            return await asyncio.gather(*(compute_and_look_up() for _ in range(7)))
+
+    with DevNode() as node:
+        register(node, 1)
+        registry = AsyncClient(node.address)
+        asyncio.run(registry.lookup("db"))
+        register(node, 2)
+        assert {2} == set(asyncio.run(run_batch()))
+
+
 def test_idle_lookup_forgets_a_failure_from_before_its_pause(monkeypatch):
     monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 3)
     with DevNode() as node:
@@ -161,7 +179,7 @@ async def fail_a_call(registry):
             raise ConnectionError
 
 
-async def test_failed_call_refreshes_a_lookup_whose_node_hangs_until_nothing_changes(monkeypatch):
+async def test_failed_call_keeps_refreshing_a_lookup_whose_node_hangs(monkeypatch):
     monkeypatch.setattr("raftreg.client.transport._SILENT_S", 600)
     monkeypatch.setattr("raftreg.client.discovery.WAIT_S", 600)
     with DevNode() as node:
@@ -177,18 +195,29 @@ async def test_failed_call_refreshes_a_lookup_whose_node_hangs_until_nothing_cha
     async with nodes(hangs_in_blocking_queries) as found, AsyncClient(found.urls) as registry:
         await registry.lookup("db")
         await until(lambda: len(found.seen) == 2)
-        rows[0]["Service"]["Port"] = 2
+        restarting = rows.pop()
         await fail_a_call(registry)
         async with asyncio.timeout(30):
             async for instances in registry.watch("db"):
-                if instances[0].port == 2:
+                if not instances:
+                    break
+            rows.append(restarting)
+            async for instances in registry.watch("db"):
+                if instances:
                     break
 
-        await fail_a_call(registry)
-        await until(lambda: len(found.seen) == 4)
-        await fail_a_call(registry)
-        await asyncio.sleep(0.3)
-        assert 4 == len(found.seen)
+
+async def test_failed_calls_refresh_a_lookup_once_if_nothing_changes(monkeypatch):
+    monkeypatch.setattr("raftreg.client.discovery.WAIT_S", 600)
+    monkeypatch.setattr("raftreg.client.transport.WAIT_S", 300)
+    monkeypatch.setattr("raftreg.client.transport._SILENT_S", 600)
+    with DevNode() as node:
+        register(node, 1)
+        async with AsyncClient(node.address) as registry:
+            for _ in range(5):
+                await fail_a_call(registry)
+                await asyncio.sleep(0.3)
+            assert 3 == registry.stats.requests  # the first read, the blocking query and one refresh
 
 
 async def test_failed_calls_need_no_new_connection_to_a_node_that_works(monkeypatch):
