@@ -17,7 +17,7 @@ from raftreg.client.loop_thread import shared_loop_thread
 
 
 @contextmanager
-def _without_request_headers() -> Iterator[None]:
+def _sanitizing_errors() -> Iterator[None]:
     """Remove the request's credentials from aiohttp's error. Celery logs and stores its `repr`, which has them.
 
     A process pool must also be able to pickle the error. It cannot pickle aiohttp's read-only headers, the responses of
@@ -52,7 +52,7 @@ class _ResponseHead:
         repr=False,
     )
 
-    @_without_request_headers()
+    @_sanitizing_errors()
     def raise_for_status(self) -> None:
         """Raise `aiohttp.ClientResponseError` if the status is 400 or higher."""
         if self.status >= 400:
@@ -132,7 +132,7 @@ class HttpSession:
 
         if self._prepare is not None:
             self._prepare()
-        with _without_request_headers():
+        with _sanitizing_errors():
             return shared_loop_thread().run(fetch())
 
     @contextmanager
@@ -145,7 +145,7 @@ class HttpSession:
 
         if self._prepare is not None:
             self._prepare()
-        with _without_request_headers():
+        with _sanitizing_errors():
             response = shared_loop_thread().run(send())
         try:
             yield StreamedResponse(

@@ -79,6 +79,17 @@ def test_idle_lookup_stops_its_watch_but_keeps_its_result(monkeypatch, caplog):
         assert "no registry node responded" in registry.health().watches[0].error
 
 
+async def idle_client_of_a_stopped_node(monkeypatch):
+    monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 0.3)
+    with DevNode() as node:
+        fill(node)
+        registry = AsyncClient(node.address)
+        await registry.lookup("db")
+        await until(lambda: not registry.health().watches)
+    monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 600)
+    return registry
+
+
 async def has_instances_in_time(registry):
     """Look up a service repeatedly, each time with a timeout that is shorter than the wait for a node."""
     for _ in range(100):
@@ -89,13 +100,7 @@ async def has_instances_in_time(registry):
 
 
 async def test_calls_with_a_short_timeout_get_an_idle_lookup_in_an_outage(monkeypatch):
-    monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 0.3)
-    with DevNode() as node:
-        fill(node)
-        registry = AsyncClient(node.address)
-        await registry.lookup("db")
-        await until(lambda: not registry.health().watches)
-    monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 600)
+    registry = await idle_client_of_a_stopped_node(monkeypatch)
     async with registry:
         assert await has_instances_in_time(registry)
 
@@ -111,13 +116,7 @@ async def test_calls_with_a_short_timeout_get_a_stored_lookup_in_an_outage(tmp_p
 
 
 async def test_batch_of_calls_reports_an_outage_once(monkeypatch):
-    monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 0.3)
-    with DevNode() as node:
-        fill(node)
-        registry = AsyncClient(node.address)
-        await registry.lookup("db")
-        await until(lambda: not registry.health().watches)
-    monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 600)
+    registry = await idle_client_of_a_stopped_node(monkeypatch)
     reports = []
     registry._lookups._watched["db"].watch.state.on_failure = lambda: reports.append(None)
     async with registry:
@@ -125,13 +124,14 @@ async def test_batch_of_calls_reports_an_outage_once(monkeypatch):
     assert 1 == len(reports)
 
 
+async def compute_and_look_up(registry):
+    time.sleep(0.1)  # noqa: ASYNC251  # stands for work that occupies the event loop
+    return len(await registry.lookup("db"))
+
+
 @pytest.mark.real_time
 async def test_batch_that_is_slow_to_begin_gets_current_instances_after_a_pause(monkeypatch):
     monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 0.3)
-
-    async def compute_and_look_up(registry):
-        time.sleep(0.1)  # noqa: ASYNC251  # stands for work that occupies the event loop
-        return len(await registry.lookup("db"))
 
     with DevNode() as node:
         fill(node)
@@ -145,13 +145,9 @@ async def test_batch_that_is_slow_to_begin_gets_current_instances_after_a_pause(
 
 @pytest.mark.real_time
 def test_batch_that_is_slow_to_begin_gets_current_instances_in_a_new_event_loop():
-    async def compute_and_look_up():
-        time.sleep(0.1)  # noqa: ASYNC251  # stands for work that occupies the event loop
-        return len(await registry.lookup("db"))
-
     async def run_batch():
         async with registry:
-            return await asyncio.gather(*(compute_and_look_up() for _ in range(7)))
+            return await asyncio.gather(*(compute_and_look_up(registry) for _ in range(7)))
 
     with DevNode() as node:
         register(node, 1)
@@ -205,6 +201,7 @@ async def test_failed_call_keeps_refreshing_a_lookup_whose_node_hangs(monkeypatc
             async for instances in registry.watch("db"):
                 if instances:
                     break
+        assert 1 == (await registry.pick("db")).port
 
 
 async def test_failed_calls_refresh_a_lookup_once_if_nothing_changes(monkeypatch):
