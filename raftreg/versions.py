@@ -20,7 +20,7 @@ PROTOCOL_MIN = 1
 PROTOCOL_MAX = 1
 
 LEVEL_MIN = 1  # the lowest cluster feature level that this release supports
-LEVEL_MAX = 11
+LEVEL_MAX = 12
 
 STANDBYS = 2  # permanent learners in the Raft configuration
 # An instance is identified by ID and address, and its record moves between nodes with the sessions that depend on its
@@ -60,6 +60,7 @@ HEALTH_ONLY_ROLLOUTS = 11  # rollouts whose steps do not wait for fetches
 AUDIT_MODE = 11  # the field `Mode` of `service-intentions` entries, which may then have no sources
 SIDECAR_DECLARATIONS = 11  # the removal of a sidecar records in its instance that it has declared one
 RECORD_CAS = 11  # `cas` for ACL records, intentions and key rules
+HOST_CHECKS = 12  # checks and maintenance that apply to the instances of one application host
 
 Range = tuple[int, int]
 _DIGITS_MAX = 9

@@ -56,8 +56,8 @@ paths:
                 StateIndex: 36
                 MembersIndex: 38
                 Removed: false
-                FeatureLevel: 11
-                KnownLevels: [1, 11]
+                FeatureLevel: 12
+                KnownLevels: [1, 12]
                 TooOld: ""
                 CertificateExpires: null
                 Peers:
@@ -70,7 +70,7 @@ paths:
                     Role: voter
                     Connected: true
                     LastContactSeconds: 0.0
-                    KnownLevels: [1, 11]
+                    KnownLevels: [1, 12]
                     Lag: 0
                   - ID: n2.3f1109b2
                     Name: n2
@@ -81,7 +81,7 @@ paths:
                     Role: standby
                     Connected: true
                     LastContactSeconds: 0.007
-                    KnownLevels: [1, 11]
+                    KnownLevels: [1, 12]
                     Lag: 1
                 Strangers:
                   - ID: n3.42aa7765
@@ -178,7 +178,7 @@ paths:
               example:
                 Node: n1
                 Version: 0.4.0
-                FeatureLevel: 11
+                FeatureLevel: 12
                 Leader: n1
                 CaughtUp: true
                 NotMember: null
