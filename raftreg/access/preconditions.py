@@ -34,7 +34,7 @@ from raftreg.state.configuration.rules import NOBODY, Author
 from raftreg.state.features.prepared_queries import QueryDelete, QueryPut
 from raftreg.state.preconditions import OWNERS
 from raftreg.state.queries import Nothing
-from raftreg.versions import PRECONDITIONS, TOKENS
+from raftreg.versions import PRECONDITIONS
 
 T = TypeVar("T")
 
@@ -164,7 +164,8 @@ class AclModeSource(Protocol):
 class ConditionalRegistry(Registry, ABC):
     """Attaches a precondition to each write, and authorizes the write again if the precondition fails.
 
-    Below feature level PRECONDITIONS (during a rolling upgrade), a read barrier before authorization is used instead.
+    Below feature level PRECONDITIONS, a read barrier before authorization is used instead. That includes the levels
+    without ACLs: a node that replays its Raft log passes through them, however far the cluster has come.
     """
 
     def __init__(self, whole: Registry, access: AclModeSource) -> None:
@@ -199,7 +200,7 @@ class ConditionalRegistry(Registry, ABC):
         state = self.state
         attempts = _Attempts(self.clock.now, self.write_timeout_s)
         while True:
-            if TOKENS <= state.level < PRECONDITIONS:
+            if state.level < PRECONDITIONS:
                 await self._reader.read(Nothing(), DEFAULT_READ)
             if request_id is not None:
                 request_id = attempt_id(self.state, request_id)
@@ -252,7 +253,7 @@ class ConditionalRegistry(Registry, ABC):
         attempts = _Attempts(self.clock.now, self.write_timeout_s)
         is_retry = False
         while True:
-            if is_retry or TOKENS <= self.state.level < PRECONDITIONS:
+            if is_retry or self.state.level < PRECONDITIONS:
                 await self._reader.read(Nothing(), DEFAULT_READ)
             precondition = permit()
             try:

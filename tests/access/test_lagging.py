@@ -11,7 +11,7 @@ from raftreg.clock import SystemClock
 from raftreg.http.message import QueryString, Request
 from raftreg.model.acl import MANAGEMENT, AclPolicy, AclToken
 from raftreg.state.commands import KVSet, LevelRaise, RestoreCommit, WriteRequest
-from raftreg.state.features.acl import AclModeSet, PolicyPut, TokenPut
+from raftreg.state.features.acl import AclModeSet, PolicyPut, TokenDelete, TokenPut
 from raftreg.state.wire import encode_batch, encode_request
 from raftreg.versions import LEVEL_MAX
 from tests.asynchronous import async_test
@@ -97,6 +97,27 @@ async def test_a_new_token_works_at_once_at_all_nodes(cluster):
     await behind.leader.write(PolicyPut(AclPolicy("p", "some"), is_new=False))
     response = await behind.ask("GET", "/v1/kv/app/?recurse", SOME)
     assert 404 == response.status, "and one that was taken away counts no more"
+
+
+@async_test(run)
+async def test_restarted_node_rejects_a_write_with_a_token_that_was_deleted_while_it_was_down(cluster):
+    """Without a snapshot it starts at feature level 1, and finds the token in its Raft log."""
+    behind = Behind(cluster)
+    await behind.close()
+    await behind.leader.write(TokenPut(AclToken("c" * 36, SOME, "some", (MANAGEMENT,)), is_new=True))
+    behind.node.stored = len(cluster.log)
+    await behind.leader.write(TokenDelete("c" * 36))
+    await behind.access.start()
+    assert 403 == (await behind.ask("PUT", "/v1/kv/app/x", SOME, b"forged")).status
+    assert b"treasure" == behind.leader.state.kv.get("app/x").value
+
+
+@async_test(run)
+async def test_empty_node_that_allows_by_default_rejects_a_write_if_the_cluster_denies(cluster):
+    behind = Behind(cluster, least="allow")
+    await behind.close()
+    assert 403 == (await behind.ask("PUT", "/v1/kv/app/x", body=b"forged")).status
+    assert b"treasure" == behind.leader.state.kv.get("app/x").value
 
 
 async def restart(behind, *, entries):
