@@ -19,11 +19,11 @@ from raftreg.api.responses import FOUND
 from raftreg.api.schema import encode, snapshot_archive
 from raftreg.api.schema.encode import Json
 from raftreg.cli.environment import client_for
-from raftreg.client.blocking_queries import responses
+from raftreg.client.core.blocking_queries import responses
+from raftreg.client.core.transport import Requests
 from raftreg.client.environment import DEFAULT_PORT, THIS_MACHINE
 from raftreg.client.errors import Unavailable
 from raftreg.client.failover import RegistryRequest, Reply
-from raftreg.client.transport import Requests
 from raftreg.clock import Clock
 from raftreg.dns.server import DnsService
 from raftreg.dns.zone import reverse_digits

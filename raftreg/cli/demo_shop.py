@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raftreg.cli.transport import Client
-from raftreg.client.authors import author_headers
+from raftreg.client.keys.authors import author_headers
 
 # Service -> (port, tags, version of each instance). These instances are only registered: they have addresses that are
 # reserved for documentation, and TTL checks whose heartbeats the demo sends.

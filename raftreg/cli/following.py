@@ -17,14 +17,14 @@ from raftreg.cli.options import find_tls
 from raftreg.cli.outages import CommandWatchState
 from raftreg.cli.transport import Client
 from raftreg.client import TooOld
-from raftreg.client.blocking_queries import FollowedRows, Row, responses
-from raftreg.client.discovery import INSTANCES
+from raftreg.client.core.blocking_queries import FollowedRows, Row, responses
+from raftreg.client.core.transport import Requests
 from raftreg.client.events import EventStream
 from raftreg.client.failover import KnownNodes, RegistryRequest, Reply
-from raftreg.client.kv import KEYS
-from raftreg.client.loop_thread import shared_loop_thread
-from raftreg.client.threads import SIGNAL_CHECK_S
-from raftreg.client.transport import Requests
+from raftreg.client.keys.kv import KEYS
+from raftreg.client.process.loop_thread import shared_loop_thread
+from raftreg.client.process.threads import SIGNAL_CHECK_S
+from raftreg.client.services.discovery import INSTANCES
 from raftreg.clock import SystemClock
 from raftreg.errors import RaftregError
 from raftreg.model import SERVER_SERVICE

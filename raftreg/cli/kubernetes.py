@@ -40,7 +40,7 @@ def sync(cluster: str, namespace: str | None, dry_run: bool, http_addr: str | No
 
 async def _sync(cluster: str, namespace: str | None, urls: list[str], *, dry_run: bool) -> None:
     # Imported late, because `raftreg --help` loads this module, and the Kubernetes client is optional.
-    from raftreg.client.transport import Requests
+    from raftreg.client.core.transport import Requests
     from raftreg.kubernetes.plan import SyncScope
     from raftreg.runtime.logs import configure
 

@@ -19,7 +19,7 @@ from raftreg.cli.options import datacenter, http_address
 from raftreg.cli.outages import CommandWatchState
 from raftreg.cli.transport import Client, CommandFailed, NotServing, Unreachable, call_with_timeout
 from raftreg.cli.typos import warn_about_keys
-from raftreg.client.lock_keys import (
+from raftreg.client.keys.lock_keys import (
     RENEWALS_PER_TTL,
     RETRY_S,
     SEMAPHORE_FLAG,

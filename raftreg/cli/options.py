@@ -13,8 +13,8 @@ import click
 
 from raftreg.cli.output import warn
 from raftreg.cli.transport import CommandFailed
-from raftreg.client.authors import author_headers
 from raftreg.client.environment import ReloadingTls, find_variable
+from raftreg.client.keys.authors import author_headers
 from raftreg.formats.durations import parse_duration
 from raftreg.formats.text_files import decode_text
 from raftreg.tls.client import ClientTls

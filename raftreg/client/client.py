@@ -23,26 +23,26 @@ from typing import Any, ParamSpec, Self, TypeVar
 
 import aiohttp
 
-from raftreg.client.calls import Balancer, ChosenInstance, Use
-from raftreg.client.config import FollowedSettings, OpenSettings
-from raftreg.client.discovery import Lookups
-from raftreg.client.disk_cache import DiskCache
+from raftreg.client.configuration.followed import FollowedSettings, OpenSettings
+from raftreg.client.core.disk_cache import DiskCache
+from raftreg.client.core.subscriptions import ChangeSubscription
+from raftreg.client.core.transport import Requests
 from raftreg.client.environment import node_urls, tls_source, token_source
 from raftreg.client.events import RegistryChange, changes
 from raftreg.client.failover import Stats
-from raftreg.client.http_sessions import ServiceSessions
 from raftreg.client.identity import MeshIdentity
-from raftreg.client.kv import AsyncKeyValues
-from raftreg.client.leaders import LeaderFunction, LeaderLock, async_leader
-from raftreg.client.load_balancing import Picker, round_robin
-from raftreg.client.locks import Lock, check_lock_arguments
-from raftreg.client.log_delivery import protect_logger
-from raftreg.client.readiness import ReadyFunction
+from raftreg.client.keys.kv import AsyncKeyValues
+from raftreg.client.locking.leaders import LeaderFunction, LeaderLock, async_leader
+from raftreg.client.locking.lock import Lock, check_lock_arguments
+from raftreg.client.process.log_delivery import protect_logger
 from raftreg.client.records import Instances, ServiceInstance
-from raftreg.client.registration import InstanceSpec, RegisteredProgram, WorkerGroup
-from raftreg.client.subscriptions import ChangeSubscription
+from raftreg.client.services.calls import Balancer, ChosenInstance, Use
+from raftreg.client.services.discovery import Lookups
+from raftreg.client.services.http_sessions import ServiceSessions
+from raftreg.client.services.load_balancing import Picker, round_robin
+from raftreg.client.serving.readiness import ReadyFunction
+from raftreg.client.serving.registration import InstanceSpec, RegisteredProgram, WorkerGroup
 from raftreg.client.supervision import Health
-from raftreg.client.transport import Requests
 from raftreg.clock import ForkSafeClock
 
 log = logging.getLogger("raftreg.client")

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 import aiohttp
 
-from raftreg.client.blocking_queries import (
+from raftreg.client.core.blocking_queries import (
     OUTAGE_S,
     REJECTION_GRACE_S,
     barrier_request,
@@ -18,11 +18,11 @@ from raftreg.client.blocking_queries import (
     leave_node_after,
     missing_permissions,
 )
+from raftreg.client.core.transport import Requests
 from raftreg.client.errors import TooOld, Unavailable
 from raftreg.client.failover import KnownNode, NodeFailure, RegistryRequest, Reply, Try
 from raftreg.client.records import plain_text
 from raftreg.client.supervision import WatchState
-from raftreg.client.transport import Requests
 from raftreg.errors import ConfigError, Denied, Refused
 
 log = logging.getLogger("raftreg.client")

@@ -1,7 +1,8 @@
 """The public names of the library, which `raftreg.client` re-exports lazily."""
 
 from raftreg.client.client import AsyncClient
-from raftreg.client.config import FollowedSettings
+from raftreg.client.configuration.followed import FollowedSettings
+from raftreg.client.core.subscriptions import ChangeSubscription
 from raftreg.client.errors import (
     Busy,
     ClientError,
@@ -17,16 +18,21 @@ from raftreg.client.errors import (
 from raftreg.client.events import RegistryChange
 from raftreg.client.failover import Stats, Try
 from raftreg.client.identity import MeshIdentity
-from raftreg.client.leaders import Leadership
-from raftreg.client.load_balancing import consistent_hash, least_latency, random, round_robin, weighted
-from raftreg.client.locks import Lock
+from raftreg.client.keys.transactions import Delete, Expect, Get, Put, TxnResult
+from raftreg.client.locking.leaders import Leadership
+from raftreg.client.locking.lock import Lock
+from raftreg.client.locking.sync_lock import BlockingLock
 from raftreg.client.records import Entry, HistoryEntry, Instances, RolledBack, ServiceInstance
-from raftreg.client.registration import RegisteredProgram
-from raftreg.client.subscriptions import ChangeSubscription
+from raftreg.client.services.load_balancing import (
+    consistent_hash,
+    least_latency,
+    random,
+    round_robin,
+    weighted,
+)
+from raftreg.client.serving.registration import RegisteredProgram
 from raftreg.client.supervision import Health, WatchHealth
 from raftreg.client.sync import BlockingRegistration, BlockingSettings, Client
-from raftreg.client.sync_locks import BlockingLock
-from raftreg.client.transactions import Delete, Expect, Get, Put, TxnResult
 from raftreg.errors import Denied, RaftregError, Refused
 
 __all__ = [

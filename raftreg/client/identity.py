@@ -7,12 +7,12 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from raftreg.client.blocking_queries import responses
+from raftreg.client.core.blocking_queries import responses
+from raftreg.client.core.transport import Requests
+from raftreg.client.core.watch import WatchSupervisor
 from raftreg.client.failover import RegistryRequest, Reply
 from raftreg.client.records import plain_text
 from raftreg.client.supervision import ClusterReplaced, ClusterTracker, WatchState
-from raftreg.client.transport import Requests
-from raftreg.client.watch import WatchSupervisor
 from raftreg.errors import Denied, Refused
 from raftreg.mesh.names import WILDCARD, check_name, dns_name, is_allowed, parse_spiffe_id
 

@@ -7,27 +7,27 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
-from raftreg.client.blocks import entered_on_loop
-from raftreg.client.calls import Balancer, ChosenInstance, InstanceCall, check_identity
 from raftreg.client.client import AsyncClient
-from raftreg.client.config import FollowedSettings
+from raftreg.client.configuration.followed import FollowedSettings
+from raftreg.client.core.subscriptions import ChangeSubscription
 from raftreg.client.failover import Stats
 from raftreg.client.identity import MeshIdentity
-from raftreg.client.kv import AsyncKeyValues, KeyUpdate
-from raftreg.client.leaders import LeaderFunction, blocking_leader
-from raftreg.client.load_balancing import Picker, round_robin
-from raftreg.client.locks import check_lock_arguments
-from raftreg.client.loop_thread import _caller_state, shared_loop_thread
-from raftreg.client.readiness import ReadyFunction, check_synchronous
+from raftreg.client.keys.kv import AsyncKeyValues, KeyUpdate
+from raftreg.client.keys.transactions import Fence, KeyOperation, KeyTransaction, TxnResult
+from raftreg.client.locking.leaders import LeaderFunction, blocking_leader
+from raftreg.client.locking.lock import check_lock_arguments
+from raftreg.client.locking.sync_lock import BlockingLock
+from raftreg.client.process.blocks import entered_on_loop
+from raftreg.client.process.loop_thread import _caller_state, shared_loop_thread
+from raftreg.client.process.shutdown import stopping
 from raftreg.client.records import Instances, ServiceInstance
-from raftreg.client.registration import InstanceSpec, RegisteredProgram
-from raftreg.client.shutdown import stopping
-from raftreg.client.subscriptions import ChangeSubscription
+from raftreg.client.services.calls import Balancer, ChosenInstance, InstanceCall, check_identity
+from raftreg.client.services.load_balancing import Picker, round_robin
+from raftreg.client.services.sync_http import HttpSession
+from raftreg.client.serving.readiness import ReadyFunction, check_synchronous
+from raftreg.client.serving.registration import InstanceSpec, RegisteredProgram
 from raftreg.client.supervision import Health
 from raftreg.client.sync_handle import ClientHandle
-from raftreg.client.sync_http import HttpSession
-from raftreg.client.sync_locks import BlockingLock
-from raftreg.client.transactions import Fence, KeyOperation, KeyTransaction, TxnResult
 
 T = TypeVar("T")
 

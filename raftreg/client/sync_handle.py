@@ -7,12 +7,12 @@ import threading
 import weakref
 from typing import Final
 
-import raftreg.client.uwsgi_hooks as uwsgi_hooks
+import raftreg.client.process.uwsgi_hooks as uwsgi_hooks
 from raftreg.client.client import AsyncClient
-from raftreg.client.greenlets import GreenletWaiter, is_in_greenlet
-from raftreg.client.loop_thread import LoopThread, shared_loop_thread
-from raftreg.client.subscriptions import ChangeSubscription
-from raftreg.client.threads import block_sigterm, sigterm_unblocked
+from raftreg.client.core.subscriptions import ChangeSubscription
+from raftreg.client.process.greenlets import GreenletWaiter, is_in_greenlet
+from raftreg.client.process.loop_thread import LoopThread, shared_loop_thread
+from raftreg.client.process.threads import block_sigterm, sigterm_unblocked
 
 _CATCH_UP_S: Final = 1.0  # how long the first use after a fork waits for current data
 _POLL_S: Final = 0.005

@@ -9,13 +9,13 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import aclosing
 from typing import Final
 
-from raftreg.client.blocking_queries import responses
+from raftreg.client.core.blocking_queries import responses
+from raftreg.client.core.transport import Requests
 from raftreg.client.errors import TooOld, Unavailable, Unknown
 from raftreg.client.events import EventStream
 from raftreg.client.failover import RegistryRequest, Reply, error_text
-from raftreg.client.locks import Lock
+from raftreg.client.locking.lock import Lock
 from raftreg.client.supervision import WatchState, describe_failure
-from raftreg.client.transport import Requests
 from raftreg.errors import RaftregError, Refused
 from raftreg.kubernetes import plan
 from raftreg.kubernetes.plan import InstanceWrite, Json, PodInstance, SideUnreachable, SyncError, SyncScope

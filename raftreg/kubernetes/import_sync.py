@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
+from raftreg.client.core.transport import Requests
 from raftreg.client.errors import LockLost
-from raftreg.client.locks import Lock
-from raftreg.client.transport import Requests
+from raftreg.client.locking.lock import Lock
 from raftreg.kubernetes import plan
 from raftreg.kubernetes.api_server import KubernetesApi
 from raftreg.kubernetes.catalog import ImportedService

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple
 
 from raftreg.client.errors import Unavailable, Unknown
-from raftreg.client.locks import Lock
+from raftreg.client.locking.lock import Lock
 from raftreg.client.supervision import describe_failure
 from raftreg.errors import Denied, RaftregError
 from raftreg.kubernetes import plan

@@ -5,9 +5,9 @@ import logging
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from raftreg.client.core.transport import Requests
 from raftreg.client.errors import LockLost
-from raftreg.client.locks import Lock
-from raftreg.client.transport import Requests
+from raftreg.client.locking.lock import Lock
 from raftreg.errors import RaftregError
 from raftreg.kubernetes.api_server import KubernetesApi
 from raftreg.kubernetes.catalog import TIMEOUT_S, CatalogNode, report_health

@@ -20,7 +20,7 @@ from raftreg.cli.environment import client_for
 from raftreg.cli.lock import SessionLock
 from raftreg.cli.root import raftreg
 from raftreg.cli.transport import CommandFailed
-from raftreg.client.lock_keys import LOCK_FLAG, SEMAPHORE_FLAG, acquire_operations
+from raftreg.client.keys.lock_keys import LOCK_FLAG, SEMAPHORE_FLAG, acquire_operations
 from tests.dev_node import DevNode
 from tests.e2e.cluster import request, wait_until
 from tests.processes import is_running, script_with_child, started_child

@@ -99,6 +99,6 @@ def run(node):
 @pytest.fixture
 def short_waits(monkeypatch, caplog):
     """Shorten the client's waits, and capture its log."""
-    monkeypatch.setattr("raftreg.client.transport.WAIT_S", 0.1)
-    monkeypatch.setattr("raftreg.client.watch._RETRY_S", 0.1)
+    monkeypatch.setattr("raftreg.client.core.transport.WAIT_S", 0.1)
+    monkeypatch.setattr("raftreg.client.core.watch._RETRY_S", 0.1)
     caplog.set_level("INFO", "raftreg.client")

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 
-from raftreg.client.transport import Requests
+from raftreg.client.core.transport import Requests
 from raftreg.clock import SystemClock
 
 Answer = Callable[["Seen"], Awaitable[bytes]]

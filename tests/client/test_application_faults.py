@@ -54,7 +54,7 @@ async def test_validator_that_exits_only_rejects_the_value(node, caplog):
 
 
 def test_validator_that_hangs_is_reported(node, monkeypatch, caplog, release):
-    monkeypatch.setattr("raftreg.client.cached_watch._STUCK_S", 0.3)
+    monkeypatch.setattr("raftreg.client.core.cached_watch._STUCK_S", 0.3)
 
     @dataclass
     class Hanging(Pool):
@@ -73,8 +73,8 @@ def test_validator_that_hangs_is_reported(node, monkeypatch, caplog, release):
 
 
 def test_disk_cache_that_hangs_is_reported(node, monkeypatch, caplog, tmp_path, release):
-    monkeypatch.setattr("raftreg.client.cached_watch._STUCK_S", 0.3)
-    monkeypatch.setattr("raftreg.client.disk_cache.DiskCache._store", lambda *_: release.wait())
+    monkeypatch.setattr("raftreg.client.core.cached_watch._STUCK_S", 0.3)
+    monkeypatch.setattr("raftreg.client.core.disk_cache.DiskCache._store", lambda *_: release.wait())
     with Client(node.address, cache_dir=tmp_path) as registry:
         registry.lookup("slow-disk")
         eventually(lambda: logged(caplog, "WARNING", "`cache_dir`"))
@@ -85,7 +85,7 @@ def test_disk_cache_that_hangs_is_reported(node, monkeypatch, caplog, tmp_path, 
 async def test_watch_does_not_wait_for_the_disk_cache(node, monkeypatch, tmp_path):
     """On a busy event loop, a write waits for those of all other watches."""
     turn = asyncio.Event()
-    monkeypatch.setattr("raftreg.client.disk_cache.DiskCache._wait_for_turn", lambda _: turn.wait())
+    monkeypatch.setattr("raftreg.client.core.disk_cache.DiskCache._wait_for_turn", lambda _: turn.wait())
     async with AsyncClient(node.address, cache_dir=tmp_path) as registry:
         settings = await registry.config("queued/", Pool)
         await registry.kv.put("queued/size", "1")
@@ -96,7 +96,7 @@ async def test_watch_does_not_wait_for_the_disk_cache(node, monkeypatch, tmp_pat
 
 
 def test_callback_that_hangs_is_reported_once(node, monkeypatch, caplog, release):
-    monkeypatch.setattr("raftreg.client.cached_watch._STUCK_S", 0.3)
+    monkeypatch.setattr("raftreg.client.core.cached_watch._STUCK_S", 0.3)
     sizes = []
 
     def callback(pool):

@@ -13,7 +13,7 @@ from random import Random
 import pytest
 
 from raftreg.client import ServiceInstance, least_latency, random, round_robin, weighted
-from raftreg.client.load_balancing import Calls
+from raftreg.client.services.load_balancing import Calls
 from tests.fake_clock import FakeClock
 
 INSTANCES = [ServiceInstance("web", f"web-{port}", "127.0.0.1", port) for port in range(5)]

@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 
 from raftreg.client import AsyncClient, Client, Delete, Put, Unavailable
-from raftreg.client.disk_cache import DiskCache
+from raftreg.client.core.disk_cache import DiskCache
 from raftreg.clock import SystemClock
 from tests.client.following import Pool, logged
 from tests.client.listening import Gateway

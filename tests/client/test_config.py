@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from raftreg.client import AsyncClient, Client, Unavailable
-from raftreg.client.threads import application_threads
+from raftreg.client.process.threads import application_threads
 from tests.asynchronous import until
 from tests.e2e.cluster import request, wait_until
 

@@ -91,8 +91,8 @@ def test_token_file_may_be_empty_while_it_is_rewritten(tmp_path, create):
 
 @pytest.mark.slow
 async def test_waiting_lock_recovers_only_once_its_token_file_is_back(node, tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr("raftreg.client.lock_session.RENEWALS_PER_TTL", 10)
-    monkeypatch.setattr("raftreg.client.lock_session._FAILOVER_S", 0)
+    monkeypatch.setattr("raftreg.client.locking.session.RENEWALS_PER_TTL", 10)
+    monkeypatch.setattr("raftreg.client.locking.session._FAILOVER_S", 0)
     caplog.set_level("INFO", "raftreg.client")
     file = tmp_path / "token"
     file.write_text("secret")

@@ -7,8 +7,8 @@ import socket
 import pytest
 
 from raftreg.client import AsyncClient, Unavailable
-from raftreg.client.disk_cache import DiskCache
-from raftreg.client.threads import ThreadGroup
+from raftreg.client.core.disk_cache import DiskCache
+from raftreg.client.process.threads import ThreadGroup
 from raftreg.clock import SystemClock
 from tests.asynchronous import until
 from tests.client.following import Pool, logged

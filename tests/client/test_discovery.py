@@ -101,7 +101,7 @@ def test_proxy_error_page_does_not_replace_the_cached_result():
 
 
 def test_silent_watch_fails_over_to_another_node(monkeypatch):
-    monkeypatch.setattr("raftreg.client.transport._SILENT_S", 0.2)
+    monkeypatch.setattr("raftreg.client.core.transport._SILENT_S", 0.2)
 
     async def run():
         async with nodes(silent, _health([], 8)) as found:

@@ -2,7 +2,7 @@
 
 import threading
 
-from raftreg.client.threads import ThreadGroup
+from raftreg.client.process.threads import ThreadGroup
 
 
 def test_the_client_needs_no_new_thread_after_a_fork(run):

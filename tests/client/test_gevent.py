@@ -92,7 +92,7 @@ def test_gevent_timeout_at_the_start_of_a_subprocess_reaches_the_application(run
 
 def test_forked_child_does_not_run_its_parents_loop_under_gevent(run):
     program = """
-        from raftreg.client.loop_thread import shared_loop_thread
+        from raftreg.client.process.loop_thread import shared_loop_thread
         pids = set()
         async def record_pid():
             while True:
@@ -113,7 +113,7 @@ def test_forked_child_does_not_run_its_parents_loop_under_gevent(run):
 @pytest.mark.parametrize("handler", ["signal.default_int_handler", "lambda *_: sys.exit()"])
 def test_signal_that_interrupts_the_loops_greenlet_reaches_the_application(run, handler):
     program = f"""
-        from raftreg.client.loop_thread import shared_loop_thread
+        from raftreg.client.process.loop_thread import shared_loop_thread
         signal.alarm(30)
         signal.signal(signal.SIGINT, {handler})
         registry = Client()
@@ -131,7 +131,7 @@ def test_signal_that_interrupts_the_loops_greenlet_reaches_the_application(run, 
 def test_signal_during_another_greenlets_call_does_not_interrupt_the_cleanup(run, call):
     program = f"""
         import concurrent.futures, gevent
-        from raftreg.client.loop_thread import shared_loop_thread
+        from raftreg.client.process.loop_thread import shared_loop_thread
         async def interrupted():
             with socket.socket() as connecting:  # It is closed while the selector still has it.
                 asyncio.get_running_loop().add_writer(connecting.fileno(), print)
@@ -180,7 +180,7 @@ def test_client_works_after_greenlet_has_removed_its_tracer(run, call):
     """greenlet removes a tracer that raises, as any Python function does if Ctrl-C interrupts it."""
     program = f"""
         import greenlet
-        from raftreg.client.loop_thread import shared_loop_thread
+        from raftreg.client.process.loop_thread import shared_loop_thread
         def lose_tracer():
             greenlet.settrace(None)
         signal.alarm(30)
@@ -237,7 +237,7 @@ def test_a_watch_survives_ctrl_c_inside_its_task_under_gevent(run):
 def test_signal_that_leaves_the_selectors_timeout_running_does_not_end_the_loop(run, error):
     program = f"""
         import gevent
-        from raftreg.client.loop_thread import shared_loop_thread
+        from raftreg.client.process.loop_thread import shared_loop_thread
         class Shutdown(BaseException):
             pass
         def interrupted_select(timeout):

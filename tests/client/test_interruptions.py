@@ -14,7 +14,7 @@ import anyio
 import pytest
 
 from raftreg.client import AsyncClient, Client, LockLost, Put
-from raftreg.client.loop_thread import shared_loop_thread
+from raftreg.client.process.loop_thread import shared_loop_thread
 
 
 class Interrupted(BaseException):
@@ -237,7 +237,7 @@ async def test_a_block_is_cancelled_again_if_the_first_cancellation_is_swallowed
             await asyncio.sleep(5)
             raise AssertionError("the block runs beside the next holder")
 
-    monkeypatch.setattr("raftreg.client.lock_cancellation._CANCEL_AGAIN_S", 0.001)
+    monkeypatch.setattr("raftreg.client.locking.cancellation._CANCEL_AGAIN_S", 0.001)
     async with AsyncClient(node.address) as registry:
         with pytest.raises(LockLost):
             await work(registry)
@@ -277,7 +277,7 @@ async def test_a_block_that_withdraws_the_cancellation_may_finish(node, monkeypa
             finished.set()
 
     finished = asyncio.Event()
-    monkeypatch.setattr("raftreg.client.lock_cancellation._CANCEL_AGAIN_S", 0.02)
+    monkeypatch.setattr("raftreg.client.locking.cancellation._CANCEL_AGAIN_S", 0.02)
     async with AsyncClient(node.address) as registry:
         with pytest.raises(LockLost):
             await work(registry)
@@ -321,7 +321,7 @@ async def test_a_shutdown_during_a_long_cleanup_after_a_loss_is_not_forgotten(no
         async with registry.lock("lock/long-cleanup") as lock, asyncio.TaskGroup() as jobs:
             jobs.create_task(job(lock))
 
-    monkeypatch.setattr("raftreg.client.lock_cancellation._CANCEL_AGAIN_S", 0.02)
+    monkeypatch.setattr("raftreg.client.locking.cancellation._CANCEL_AGAIN_S", 0.02)
     async with AsyncClient(node.address) as registry:
         task = asyncio.create_task(work(registry))
         (error,) = await asyncio.gather(task, return_exceptions=True)
@@ -373,7 +373,7 @@ async def test_a_cancelled_leader_ends_even_if_its_error_does_not_show_the_cance
 def test_a_signal_ends_a_synchronous_call_even_if_it_does_not_interrupt_the_wait(run):
     """This needs a new process, because other tests may have changed signal handlers or masks."""
     program = """
-        from raftreg.client.loop_thread import shared_loop_thread
+        from raftreg.client.process.loop_thread import shared_loop_thread
         async def signal_own_thread():
             await asyncio.sleep(0.2)
             signal.pthread_kill(threading.get_ident(), signal.SIGINT)
@@ -399,8 +399,8 @@ async def test_a_blocked_event_loop_is_not_reported_as_a_network_failure(node, m
                 time.sleep(0.01)  # noqa: ASYNC251  # the program hangs
             await asyncio.sleep(60)
 
-    monkeypatch.setattr("raftreg.client.lock_session.VALID_TTL_RATIO", 0.05)
-    monkeypatch.setattr("raftreg.client.lock_session.WATCH_TIMEOUT_S", 0.2)
+    monkeypatch.setattr("raftreg.client.locking.session.VALID_TTL_RATIO", 0.05)
+    monkeypatch.setattr("raftreg.client.locking.session.WATCH_TIMEOUT_S", 0.2)
     async with AsyncClient(node.address) as registry:
         with pytest.raises(LockLost):
             await work(registry)

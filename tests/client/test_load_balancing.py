@@ -9,9 +9,9 @@ from random import Random
 import pytest
 
 from raftreg.client import ServiceInstance, consistent_hash, least_latency, random, round_robin, weighted
-from raftreg.client.calls import ChosenInstance
-from raftreg.client.load_balancing import Calls
-from raftreg.client.retries import AttemptFailure, HttpAttempts
+from raftreg.client.services.calls import ChosenInstance
+from raftreg.client.services.load_balancing import Calls
+from raftreg.client.services.retries import AttemptFailure, HttpAttempts
 from tests.fake_clock import FakeClock
 
 pytestmark = pytest.mark.quick

@@ -17,8 +17,8 @@ import pytest
 from fastapi import Depends, FastAPI
 
 from raftreg.client import AsyncClient, Busy, Client, Denied, LockLost, Put, Unavailable, Unknown
-from raftreg.client.lock_keys import LOCK_FLAG, SEMAPHORE_FLAG
-from raftreg.client.loop_thread import LoopThread, shared_loop_thread
+from raftreg.client.keys.lock_keys import LOCK_FLAG, SEMAPHORE_FLAG
+from raftreg.client.process.loop_thread import LoopThread, shared_loop_thread
 from raftreg.errors import Refused
 from tests.asynchronous import until
 from tests.client.following import logged
@@ -624,7 +624,7 @@ async def test_a_session_that_locks_the_key_too_late_does_not_block_the_next_att
 
 
 async def test_a_holder_warns_once_if_its_own_program_keeps_waiting(node, monkeypatch, caplog):
-    monkeypatch.setattr("raftreg.client.lock_waiters._CHECK_INTERVAL_S", 0.02)
+    monkeypatch.setattr("raftreg.client.core.lock_waiters._CHECK_INTERVAL_S", 0.02)
     key = "lock/own-waiters"
     async with AsyncClient(node.address) as registry, asyncio.TaskGroup() as tasks, registry.lock(key):
         tasks.create_task(_token(registry.lock(key, wait=60)))
@@ -750,7 +750,7 @@ async def test_a_program_with_a_slower_connection_can_win_a_released_lock(node, 
         await asyncio.sleep(0.05)
         return await attempt()
 
-    monkeypatch.setattr("raftreg.client.locks._PAUSE_S", 60)
+    monkeypatch.setattr("raftreg.client.locking.lock._PAUSE_S", 60)
     async with AsyncClient(node.address) as one, AsyncClient(node.address) as other, asyncio.timeout(30):
         near = one.lock("lock/distance")
         far = other.lock("lock/distance")

@@ -6,8 +6,9 @@ import threading
 
 import pytest
 
-from raftreg.client import AsyncClient, Client, LockLost, log_delivery
-from raftreg.client.loop_thread import shared_loop_thread
+from raftreg.client import AsyncClient, Client, LockLost
+from raftreg.client.process import log_delivery
+from raftreg.client.process.loop_thread import shared_loop_thread
 from tests.client.following import eventually, logged
 
 
@@ -117,7 +118,7 @@ def test_a_full_backlog_drops_the_oldest_messages_and_says_so(monkeypatch, block
 def test_a_slow_handler_gets_the_last_message_before_the_program_exits(run):
     program = """
         import logging
-        from raftreg.client.loop_thread import shared_loop_thread
+        from raftreg.client.process.loop_thread import shared_loop_thread
         class Handler(logging.Handler):
             def emit(self, record):
                 time.sleep(0.2)
@@ -155,7 +156,7 @@ def test_a_handler_may_read_a_setting_in_a_new_child(run, first):
 def test_forks_succeed_while_another_fork_hook_holds_the_lock_that_the_loop_waits_for(run):
     program = """
         import logging
-        import raftreg.client.loop_thread as loop_thread
+        import raftreg.client.process.loop_thread as loop_thread
         loop_thread._PAUSE_S = loop_thread._APPLICATION_JOIN_S = 0.1
         mutex = threading.Lock()
         class Handler(logging.Handler):

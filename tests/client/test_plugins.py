@@ -18,8 +18,8 @@ from aiohttp import web
 from raftreg.client import AsyncClient, Client, plugins
 from raftreg.client.plugins import workers
 from raftreg.client.plugins.workers import Worker
-from raftreg.client.registration import AfterWorkerExit
-from raftreg.client.shutdown import GracefulShutdown
+from raftreg.client.process.shutdown import GracefulShutdown
+from raftreg.client.serving.registration import AfterWorkerExit
 from tests.client.scripts import run_script
 from tests.e2e.cluster import wait_until
 

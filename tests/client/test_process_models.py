@@ -318,7 +318,7 @@ def test_second_exit_hook_does_not_cancel_the_watchdog_before_the_worker_has_lef
     program = """
         import atexit, gevent
         from raftreg.client.plugins import wsgi
-        from raftreg.client.shutdown import stopping
+        from raftreg.client.process.shutdown import stopping
         class Watchdog:
             def __init__(self, *arguments):
                 pass
@@ -419,9 +419,9 @@ def test_lookups_stay_current_if_each_has_an_event_loop_of_its_own(run):
 
 def test_settings_warn_once_if_they_are_read_long_after_their_event_loop_has_ended(run):
     program = """
-        import logging, raftreg.client.config
+        import logging, raftreg.client.configuration.followed
         logging.basicConfig(stream=sys.stdout)
-        raftreg.client.config.STALE_S = 0.01
+        raftreg.client.configuration.followed.STALE_S = 0.01
         registry = AsyncClient()
         settings = asyncio.run(registry.config(PREFIX, Pool))
         time.sleep(0.02)
@@ -534,7 +534,7 @@ def test_waking_the_loop_of_the_parent_writes_to_no_socket_of_a_daemon(run):
     """A failed call does that, until the child's lookup has had a response."""
     program = """
         import select
-        from raftreg.client.loop_thread import shared_loop_thread
+        from raftreg.client.process.loop_thread import shared_loop_thread
         parent_loop = shared_loop_thread()
         if os.fork() == 0:
             os.closerange(3, 1000)
@@ -573,8 +573,8 @@ def test_a_child_does_not_inherit_a_mutex_that_a_function_of_the_application_hol
 
 # Makes a fork give up on a callback at once, and hides the warning about that.
 IMPATIENT_FORK = """
-import logging, raftreg.client.loop_thread
-raftreg.client.loop_thread._APPLICATION_JOIN_S = 0
+import logging, raftreg.client.process.loop_thread
+raftreg.client.process.loop_thread._APPLICATION_JOIN_S = 0
 logging.disable()
 """
 
@@ -701,7 +701,7 @@ def test_a_model_that_imports_its_own_module_starts_or_names_the_cause(
         node.put(f"/v1/kv/{prefix}size", 2)
     program = f"""
         import logging
-        import raftreg.client.cached_watch as cached_watch
+        import raftreg.client.core.cached_watch as cached_watch
         cached_watch._STUCK_S = 3
         logging.basicConfig(stream=sys.stdout)
         sys.path.append("{tmp_path}")

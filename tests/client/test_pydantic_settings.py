@@ -7,7 +7,7 @@ from pydantic import AliasChoices, BaseModel, Field, SecretStr, ValidationError
 from pydantic_settings import BaseSettings
 
 from raftreg.client import Client, Unavailable, plugins
-from raftreg.client.loop_thread import shared_loop_thread
+from raftreg.client.process.loop_thread import shared_loop_thread
 
 pytestmark = pytest.mark.quick
 

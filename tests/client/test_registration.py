@@ -11,8 +11,9 @@ import time
 
 import pytest
 
-from raftreg.client import AsyncClient, Client, Denied, Unavailable, registration
-from raftreg.client.readiness import Readiness
+from raftreg.client import AsyncClient, Client, Denied, Unavailable
+from raftreg.client.serving import registration
+from raftreg.client.serving.readiness import Readiness
 from tests.client.conftest import Registrar
 from tests.client.following import Pool, eventually, logged
 from tests.client.listening import Program
@@ -387,7 +388,7 @@ async def test_ready_does_not_run_on_the_event_loop_if_no_thread_can_start(monke
     def refuse(function, name):
         raise RuntimeError("can't start new thread")
 
-    monkeypatch.setattr("raftreg.client.threads.application_threads.start", refuse)
+    monkeypatch.setattr("raftreg.client.process.threads.application_threads.start", refuse)
     readiness = Readiness("web", lambda: True, timeout_s=10)
     await readiness.update()
     assert "raised RuntimeError" in readiness.problem

@@ -8,8 +8,9 @@ from dataclasses import replace
 import aiohttp
 import pytest
 
-from raftreg.client import Client, TooOld, Unavailable, discovery
+from raftreg.client import Client, TooOld, Unavailable
 from raftreg.client.failover import Reply
+from raftreg.client.services import discovery
 from tests.client.conftest import Registrar
 from tests.client.following import Consumer, Follower, Pool, call, eventually, fill, logged, register
 from tests.dev_node import DevNode
@@ -87,7 +88,7 @@ def test_restored_backup_is_an_ordinary_change(caplog):
 
 
 def test_registration_replaces_the_restored_record_of_an_earlier_run(monkeypatch):
-    monkeypatch.setattr("raftreg.client.registration._RESTORE_CHECK_S", 0.0)
+    monkeypatch.setattr("raftreg.client.serving.registration._RESTORE_CHECK_S", 0.0)
     with (
         Registrar() as node,
         Client(node.address) as registry,

@@ -10,10 +10,11 @@ from contextlib import ExitStack
 
 import pytest
 
-from raftreg.client import AsyncClient, ports, uwsgi_hooks
+from raftreg.client import AsyncClient
 from raftreg.client.plugins.workers import Worker
-from raftreg.client.registration import AfterWorkerExit, InstanceSpec
-from raftreg.client.shutdown import stopping
+from raftreg.client.process import ports, uwsgi_hooks
+from raftreg.client.process.shutdown import stopping
+from raftreg.client.serving.registration import AfterWorkerExit, InstanceSpec
 from tests.asynchronous import until
 from tests.client.conftest import Registrar
 from tests.client.following import Consumer, eventually

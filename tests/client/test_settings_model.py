@@ -21,7 +21,7 @@ from pydantic_settings import BaseSettings
 from typing_extensions import TypeAliasType
 
 from raftreg.client import Entry, InvalidSettings
-from raftreg.client.valid_settings import ValidSettings
+from raftreg.client.configuration.validation import ValidSettings
 
 pytestmark = pytest.mark.quick
 

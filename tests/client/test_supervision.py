@@ -12,8 +12,8 @@ from contextvars import ContextVar
 import pytest
 
 from raftreg.client import AsyncClient, Client, Unavailable
+from raftreg.client.core.watch import WatchSupervisor
 from raftreg.client.supervision import describe_failure
-from raftreg.client.watch import WatchSupervisor
 from raftreg.clock import SystemClock
 from tests.asynchronous import until
 from tests.client.following import Consumer, Follower, Pool, call, eventually, fill, logged, register
@@ -53,7 +53,7 @@ def test_outage_is_reported_once_for_each_watch(monkeypatch, caplog):
         program = Follower(registry)
         assert registry.health().ok
         assert [] == logged(caplog, "WARNING")
-        monkeypatch.setattr("raftreg.client.blocking_queries.OUTAGE_S", 0.1)
+        monkeypatch.setattr("raftreg.client.core.blocking_queries.OUTAGE_S", 0.1)
     with registry:
         eventually(lambda: len(program.errors("refused the connection")) == 3)
         eventually(lambda: program.settings.age > 1)
@@ -63,7 +63,7 @@ def test_outage_is_reported_once_for_each_watch(monkeypatch, caplog):
 
 
 def test_idle_lookup_stops_its_watch_but_keeps_its_result(monkeypatch, caplog):
-    monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 0.3)
+    monkeypatch.setattr("raftreg.client.services.discovery._IDLE_S", 0.3)
     with DevNode() as node:
         fill(node)
         registry = Client(node.address)
@@ -73,20 +73,20 @@ def test_idle_lookup_stops_its_watch_but_keeps_its_result(monkeypatch, caplog):
         eventually(lambda: len(registry.lookup("db")) == 2)
         eventually(lambda: not registry.health().watches)
         assert not logged(caplog, "WARNING")
-    monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 600)
+    monkeypatch.setattr("raftreg.client.services.discovery._IDLE_S", 600)
     with registry:
         assert 2 == len(registry.lookup("db"))
         assert "no registry node responded" in registry.health().watches[0].error
 
 
 async def idle_client_of_a_stopped_node(monkeypatch):
-    monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 0.3)
+    monkeypatch.setattr("raftreg.client.services.discovery._IDLE_S", 0.3)
     with DevNode() as node:
         fill(node)
         registry = AsyncClient(node.address)
         await registry.lookup("db")
         await until(lambda: not registry.health().watches)
-    monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 600)
+    monkeypatch.setattr("raftreg.client.services.discovery._IDLE_S", 600)
     return registry
 
 
@@ -131,14 +131,14 @@ async def compute_and_look_up(registry):
 
 @pytest.mark.real_time
 async def test_batch_that_is_slow_to_begin_gets_current_instances_after_a_pause(monkeypatch):
-    monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 0.3)
+    monkeypatch.setattr("raftreg.client.services.discovery._IDLE_S", 0.3)
 
     with DevNode() as node:
         fill(node)
         async with AsyncClient(node.address) as registry:
             await registry.lookup("db")
             await until(lambda: not registry.health().watches)
-            monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 600)
+            monkeypatch.setattr("raftreg.client.services.discovery._IDLE_S", 600)
             register(node, 2)
             assert {2} == set(await asyncio.gather(*(compute_and_look_up(registry) for _ in range(7))))
 
@@ -158,7 +158,7 @@ def test_batch_that_is_slow_to_begin_gets_current_instances_in_a_new_event_loop(
 
 
 def test_idle_lookup_forgets_a_failure_from_before_its_pause(monkeypatch):
-    monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 3)
+    monkeypatch.setattr("raftreg.client.services.discovery._IDLE_S", 3)
     with DevNode() as node:
         fill(node)
         registry = Client(node.address)
@@ -176,8 +176,8 @@ async def fail_a_call(registry):
 
 
 async def test_failed_call_keeps_refreshing_a_lookup_whose_node_hangs(monkeypatch):
-    monkeypatch.setattr("raftreg.client.transport._SILENT_S", 600)
-    monkeypatch.setattr("raftreg.client.discovery.WAIT_S", 600)
+    monkeypatch.setattr("raftreg.client.core.transport._SILENT_S", 600)
+    monkeypatch.setattr("raftreg.client.services.discovery.WAIT_S", 600)
     with DevNode() as node:
         register(node, 1)
         rows = call(node, "GET", "health/service/db")
@@ -205,9 +205,9 @@ async def test_failed_call_keeps_refreshing_a_lookup_whose_node_hangs(monkeypatc
 
 
 async def test_failed_calls_refresh_a_lookup_once_if_nothing_changes(monkeypatch):
-    monkeypatch.setattr("raftreg.client.discovery.WAIT_S", 600)
-    monkeypatch.setattr("raftreg.client.transport.WAIT_S", 300)
-    monkeypatch.setattr("raftreg.client.transport._SILENT_S", 600)
+    monkeypatch.setattr("raftreg.client.services.discovery.WAIT_S", 600)
+    monkeypatch.setattr("raftreg.client.core.transport.WAIT_S", 300)
+    monkeypatch.setattr("raftreg.client.core.transport._SILENT_S", 600)
     with DevNode() as node:
         register(node, 1)
         async with AsyncClient(node.address) as registry:
@@ -218,7 +218,7 @@ async def test_failed_calls_refresh_a_lookup_once_if_nothing_changes(monkeypatch
 
 
 async def test_failed_calls_need_no_new_connection_to_a_node_that_works(monkeypatch):
-    monkeypatch.setattr("raftreg.client.discovery.WAIT_S", 0)
+    monkeypatch.setattr("raftreg.client.services.discovery.WAIT_S", 0)
     with DevNode() as node:
         register(node, 1)
         async with AsyncClient(node.address) as registry:

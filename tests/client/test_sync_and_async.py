@@ -21,10 +21,10 @@ from raftreg.client import (
     Get,
     RegisteredProgram,
 )
-from raftreg.client.kv import AsyncKeyValues
-from raftreg.client.loop_thread import shared_loop_thread
+from raftreg.client.keys.kv import AsyncKeyValues
+from raftreg.client.process.loop_thread import shared_loop_thread
+from raftreg.client.services.sync_http import Fetched
 from raftreg.client.sync import KeyValues
-from raftreg.client.sync_http import Fetched
 from tests.client.following import Pool
 from tests.client.listening import Program
 from tests.client.scripts import IGNORE_FORK_WARNING

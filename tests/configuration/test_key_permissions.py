@@ -1,6 +1,6 @@
 """Permissions, authors and events of rules, histories and rollouts."""
 
-from raftreg.client.lock_keys import acquire_error, acquire_operations
+from raftreg.client.keys.lock_keys import acquire_error, acquire_operations
 from raftreg.state.commands import LevelRaise
 from raftreg.versions import LEVEL_MAX
 from tests.access.populated_node import SECRET, furnish, grant, rule

@@ -6,8 +6,8 @@ import pytest
 
 from raftreg.cli.following import FollowedQuery
 from raftreg.client import AsyncClient
-from raftreg.client.discovery import INSTANCES
 from raftreg.client.failover import KnownNodes, RegistryRequest
+from raftreg.client.services.discovery import INSTANCES
 from raftreg.clock import SystemClock
 from tests.asynchronous import until
 from tests.datacenters.sites import ROOT, Sites, quick_links
@@ -21,7 +21,7 @@ ANONYMOUS = "00000000-0000-0000-0000-000000000002"
 @pytest.fixture(autouse=True)
 def short_waits(monkeypatch):
     quick_links(monkeypatch)
-    monkeypatch.setattr("raftreg.client.transport.WAIT_S", 0.1)
+    monkeypatch.setattr("raftreg.client.core.transport.WAIT_S", 0.1)
 
 
 async def change_policy(site, policy, **fields):
@@ -80,7 +80,7 @@ async def test_lookup_in_all_datacenters_keeps_the_instances_that_one_of_them_hi
 
 
 async def test_remote_instances_do_not_end_the_retention_of_a_replaced_local_cluster(tmp_path, monkeypatch):
-    monkeypatch.setattr("raftreg.client.discovery.INSTANCES", replace(INSTANCES, refill_s=0.0))
+    monkeypatch.setattr("raftreg.client.services.discovery.INSTANCES", replace(INSTANCES, refill_s=0.0))
     async with Sites(tmp_path) as sites:
         dc2 = await sites.start("dc2")
         await dc2.register("web", id="remote")
@@ -154,7 +154,7 @@ async def test_warning_names_the_links_token_as_a_cause_of_lost_instances(tmp_pa
 
 
 async def test_lookup_in_all_datacenters_warns_while_one_is_left_out(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr("raftreg.client.blocking_queries._LEFT_OUT_GRACE_S", 0.2)
+    monkeypatch.setattr("raftreg.client.core.blocking_queries._LEFT_OUT_GRACE_S", 0.2)
     async with Sites(tmp_path) as sites:
         dc2 = await sites.start("dc2")
         await dc2.register("web", id="remote")

@@ -8,7 +8,8 @@ import pytest
 from click.testing import CliRunner
 
 from raftreg.cli.root import raftreg
-from raftreg.client import AsyncClient, NoInstance, Unavailable, discovery
+from raftreg.client import AsyncClient, NoInstance, Unavailable
+from raftreg.client.services import discovery
 from raftreg.errors import Refused
 from tests.asynchronous import until
 from tests.datacenters.sites import ROOT, Sites, quick_links
@@ -89,7 +90,7 @@ async def test_commands_take_a_datacenter(tmp_path):
 
 async def test_the_client_looks_up_other_datacenters(tmp_path, monkeypatch):
     quick_links(monkeypatch)
-    monkeypatch.setattr("raftreg.client.discovery._HEARTBEAT_S", 0.1)
+    monkeypatch.setattr("raftreg.client.services.discovery._HEARTBEAT_S", 0.1)
     monkeypatch.setattr(discovery, "INSTANCES", replace(discovery.INSTANCES, refill_s=600.0))
     async with Sites(tmp_path) as sites:
         dc2 = await sites.start("dc2")

@@ -3,7 +3,7 @@
 import asyncio
 from contextlib import aclosing, asynccontextmanager, suppress
 
-from raftreg.client.transport import Requests
+from raftreg.client.core.transport import Requests
 from raftreg.clock import SystemClock
 from raftreg.kubernetes.api_server import KubernetesApi
 from raftreg.kubernetes.plan import SyncScope

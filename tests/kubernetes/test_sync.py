@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from raftreg.client.lock_keys import acquire_operations
+from raftreg.client.keys.lock_keys import acquire_operations
 from raftreg.errors import Denied, Refused
 from raftreg.kubernetes import pod_sync
 from raftreg.kubernetes.plan import SideUnreachable

@@ -13,9 +13,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID as Usage
 
 from raftreg.cli.transport import CommandRequests, Timeouts, explain
+from raftreg.client.core.transport import Requests
 from raftreg.client.errors import Unavailable
 from raftreg.client.failover import RegistryRequest
-from raftreg.client.transport import Requests
 from raftreg.clock import SystemClock
 from raftreg.config import load
 from raftreg.errors import ConfigError

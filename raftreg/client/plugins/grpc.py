@@ -16,10 +16,8 @@ from weakref import WeakSet
 
 import grpc.aio
 
-from raftreg.client.calls import Balancer
 from raftreg.client.client import AsyncClient
 from raftreg.client.errors import NoInstance, Unavailable
-from raftreg.client.load_balancing import Calls, Picker, healthy_with_tag, round_robin
 from raftreg.client.plugins.grpc_calls import (
     CallOptions,
     CallType,
@@ -33,6 +31,8 @@ from raftreg.client.plugins.grpc_calls import (
     rpc_error,
 )
 from raftreg.client.records import Instances, ServiceInstance
+from raftreg.client.services.calls import Balancer
+from raftreg.client.services.load_balancing import Calls, Picker, healthy_with_tag, round_robin
 from raftreg.client.sync import Client
 from raftreg.errors import RaftregError
 

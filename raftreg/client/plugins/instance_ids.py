@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from raftreg.client.client import AsyncClient
 from raftreg.client.plugins.workers import Options
-from raftreg.client.registration import InstanceSpec
+from raftreg.client.serving.registration import InstanceSpec
 from raftreg.errors import RaftregError
 from raftreg.formats.addresses import address_towards
 

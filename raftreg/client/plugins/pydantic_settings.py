@@ -8,15 +8,15 @@ from typing import Any
 from pydantic.fields import FieldInfo
 from pydantic_settings import BaseSettings, PydanticBaseSettingsSource
 
-from raftreg.client.blocking_queries import why_empty
 from raftreg.client.client import AsyncClient
+from raftreg.client.configuration.model import SettingsField, SettingsModel, contains_secret, relative_key
+from raftreg.client.configuration.values import untyped
+from raftreg.client.core.blocking_queries import why_empty
 from raftreg.client.errors import InvalidSettings
 from raftreg.client.failover import RegistryRequest
-from raftreg.client.kv import entry_of
-from raftreg.client.loop_thread import shared_loop_thread
+from raftreg.client.keys.kv import entry_of
+from raftreg.client.process.loop_thread import shared_loop_thread
 from raftreg.client.records import Entry, plain_text
-from raftreg.client.settings_model import SettingsField, SettingsModel, contains_secret, relative_key
-from raftreg.client.settings_values import untyped
 from raftreg.client.sync import Client
 
 __all__ = ["RegistrySource"]

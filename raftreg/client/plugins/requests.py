@@ -15,11 +15,11 @@ from requests.adapters import HTTPAdapter
 from urllib3.connection import HTTPSConnection
 from urllib3.util.ssl_match_hostname import CertificateError
 
-from raftreg.client.calls import Balancer, balancers_by_host, mutual_tls_context
 from raftreg.client.identity import MeshIdentity
-from raftreg.client.load_balancing import Picker, round_robin
 from raftreg.client.records import ServiceInstance
-from raftreg.client.retries import SAFE_METHODS, AttemptFailure, HttpAttempts
+from raftreg.client.services.calls import Balancer, balancers_by_host, mutual_tls_context
+from raftreg.client.services.load_balancing import Picker, round_robin
+from raftreg.client.services.retries import SAFE_METHODS, AttemptFailure, HttpAttempts
 from raftreg.client.sync import Client
 from raftreg.errors import RaftregError
 from raftreg.mesh.names import dns_name

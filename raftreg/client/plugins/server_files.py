@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
-import raftreg.client.gunicorn_hooks as gunicorn_hooks
-import raftreg.client.uwsgi_hooks as uwsgi_hooks
+import raftreg.client.process.gunicorn_hooks as gunicorn_hooks
+import raftreg.client.process.uwsgi_hooks as uwsgi_hooks
 
 _PART_MAX: Final = 100  # characters of a service or an address in a file name
 _START_TIME_FIELD: Final = 19  # in /proc/PID/stat, counted from 0 after the name

@@ -12,8 +12,8 @@ import subprocess
 import sys
 from typing import IO, Final, cast
 
-from raftreg.client.loop_thread import shared_loop_thread
-from raftreg.client.registration import InstanceSpec
+from raftreg.client.process.loop_thread import shared_loop_thread
+from raftreg.client.serving.registration import InstanceSpec
 from raftreg.client.sync import Client
 from raftreg.errors import RaftregError
 

@@ -16,15 +16,15 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, TypedDict
 
-import raftreg.client.gunicorn_hooks as gunicorn_hooks
-import raftreg.client.ports as ports
-import raftreg.client.uwsgi_hooks as uwsgi_hooks
+import raftreg.client.process.gunicorn_hooks as gunicorn_hooks
+import raftreg.client.process.ports as ports
+import raftreg.client.process.uwsgi_hooks as uwsgi_hooks
 from raftreg.client.client import AsyncClient
+from raftreg.client.core.watch import run_blocking
 from raftreg.client.plugins.server_files import ServerFiles
-from raftreg.client.readiness import ReadyFunction
-from raftreg.client.registration import AfterWorkerExit, InstanceSpec
-from raftreg.client.shutdown import stopping
-from raftreg.client.watch import run_blocking
+from raftreg.client.process.shutdown import stopping
+from raftreg.client.serving.readiness import ReadyFunction
+from raftreg.client.serving.registration import AfterWorkerExit, InstanceSpec
 from raftreg.clock import SystemClock
 
 _SUCCESSOR_WAIT_S: Final = 0.7  # how long to wait for a replacement worker while the port is open

@@ -6,18 +6,18 @@ import os
 from contextlib import ExitStack
 from typing import TypeVar, Unpack
 
-import raftreg.client.gunicorn_hooks as gunicorn_hooks
-import raftreg.client.uwsgi_hooks as uwsgi_hooks
-from raftreg.client.blocks import entered_on_loop
-from raftreg.client.greenlets import is_patched_by_gevent
-from raftreg.client.loop_thread import shared_loop_thread
+import raftreg.client.process.gunicorn_hooks as gunicorn_hooks
+import raftreg.client.process.uwsgi_hooks as uwsgi_hooks
 from raftreg.client.plugins.instance_ids import declare
 from raftreg.client.plugins.server_files import ServerFiles
 from raftreg.client.plugins.watchdog import Watchdog
 from raftreg.client.plugins.workers import Options, Worker, registered_worker
-from raftreg.client.readiness import check_synchronous
-from raftreg.client.registration import InstanceSpec
-from raftreg.client.shutdown import stopping
+from raftreg.client.process.blocks import entered_on_loop
+from raftreg.client.process.greenlets import is_patched_by_gevent
+from raftreg.client.process.loop_thread import shared_loop_thread
+from raftreg.client.process.shutdown import stopping
+from raftreg.client.serving.readiness import check_synchronous
+from raftreg.client.serving.registration import InstanceSpec
 from raftreg.client.sync import Client
 
 __all__ = ["registered"]

@@ -10,7 +10,7 @@ import time
 import uwsgi
 
 from raftreg.client import Client
-from raftreg.client.loop_thread import shared_loop_thread
+from raftreg.client.process.loop_thread import shared_loop_thread
 
 DELAY_US = 200_000
 

@@ -1,0 +1,1 @@
+"""Threads, forks, signals and application servers. Nothing here sends a request to a node."""

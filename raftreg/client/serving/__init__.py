@@ -1,0 +1,1 @@
+"""Keeps this program registered."""
