@@ -14,7 +14,7 @@ from raftreg.tls.derived_ca import CLIENTS, derived_ca
 
 AGENT = """
 import json, sys
-import raftreg.cli, raftreg.cli.agent_fast_start, raftreg.server.node, raftreg.consensus.node
+import raftreg.cli, raftreg.cli.cluster.agent_fast_start, raftreg.server.node, raftreg.consensus.node
 print(json.dumps(sorted(sys.modules)))
 """
 # The other commands of `raftreg` bring click and the verifier. The metrics text format is loaded by the first scrape.
@@ -29,8 +29,8 @@ NEEDLESS = {
     "matplotlib",
     "prometheus_client",
     "raftreg.bench",
-    "raftreg.cli.transport",
-    "raftreg.cli.verify",
+    "raftreg.cli.common.transport",
+    "raftreg.cli.trials.verify",
     "raftreg.formats.hcl",
     "raftreg.tracing.exporter",
     "raftreg.verify",
@@ -54,8 +54,8 @@ NEEDLESS_FOR_SHORT_COMMANDS = {
     "cryptography",
     "logging",
     "msgspec",
-    "raftreg.cli.kv_changes",
-    "raftreg.cli.kv_history",
+    "raftreg.cli.kv.changes",
+    "raftreg.cli.kv.history",
     "shutil",
     "subprocess",
 }

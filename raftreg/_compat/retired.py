@@ -18,7 +18,7 @@ from raftreg.api.filter.subsets import filter_error
 from raftreg.api.responses import FOUND
 from raftreg.api.schema import encode, snapshot_archive
 from raftreg.api.schema.encode import Json
-from raftreg.cli.environment import client_for
+from raftreg.cli.common.environment import client_for
 from raftreg.client.core.blocking_queries import responses
 from raftreg.client.core.transport import Requests
 from raftreg.client.environment import DEFAULT_PORT, THIS_MACHINE

@@ -18,7 +18,7 @@ import sys
 def main() -> None:
     """Run the command line and exit."""
     if sys.argv[1:2] == ["agent"]:
-        from raftreg.cli.agent_fast_start import run_agent
+        from raftreg.cli.cluster.agent_fast_start import run_agent
 
         run_agent(sys.argv[2:])
     # Imported late, so that the fast path of `agent` does not load click.

@@ -7,10 +7,10 @@ from typing import Any
 
 import click
 
-from raftreg.cli.environment import client_for
-from raftreg.cli.options import http_address, json_flag, parse_pairs, read_given
-from raftreg.cli.output import show_json
-from raftreg.cli.transport import Client, CommandFailed
+from raftreg.cli.common.environment import client_for
+from raftreg.cli.common.options import http_address, json_flag, parse_pairs, read_given
+from raftreg.cli.common.output import show_json
+from raftreg.cli.common.transport import Client, CommandFailed
 
 
 @click.command()

@@ -7,42 +7,51 @@ from functools import partial
 import click
 
 from raftreg import __version__
-from raftreg.cli import output as table
-from raftreg.cli.options import WORDS, CommandGroup, output, tls_options, token_file
-from raftreg.cli.standard_output import OutputFailed, checked_output
+from raftreg.cli.common import output as table
+from raftreg.cli.common.options import WORDS, CommandGroup, output, tls_options, token_file
+from raftreg.cli.common.standard_output import OutputFailed, checked_output
 from raftreg.errors import ConfigError, RaftregError
 
 # The sections of `raftreg --help`, with the module of each command. Only the requested module is imported.
 _SECTIONS = {
-    "Try it out": {"dev": "agent", "demo": "demo", "bench": "bench", "verify": "verify"},
-    "Services": {
-        "services": "services",
-        "checks": "checks",
-        "explain": "explain",
-        "maint": "maint",
-        "run": "run",
-        "kubernetes": "kubernetes",
+    "Try it out": {
+        "dev": "cluster.agent",
+        "demo": "trials.demo",
+        "bench": "trials.bench",
+        "verify": "trials.verify",
     },
-    "Keys and locks": {"kv": "kv", "lock": "lock", "session": "session"},
-    "Follow changes": {"watch": "watch", "events": "events"},
-    "Traffic routing": {"envoy": "envoy", "fault": "fault", "export": "export"},
-    "Mutual TLS": {"mesh": "mesh", "intention": "intention"},
+    "Services": {
+        "services": "services.group",
+        "checks": "services.checks",
+        "explain": "services.explain",
+        "maint": "services.maint",
+        "run": "services.run",
+        "kubernetes": "services.kubernetes",
+    },
+    "Keys and locks": {"kv": "kv.group", "lock": "kv.lock", "session": "kv.session"},
+    "Follow changes": {"watch": "watches.watch", "events": "watches.events"},
+    "Traffic routing": {"envoy": "mesh.envoy", "fault": "mesh.fault", "export": "services.export"},
+    "Mutual TLS": {"mesh": "mesh.group", "intention": "mesh.intention"},
     "Set up a cluster": {
-        "agent": "agent",
-        "init": "init",
-        "config": "config",
-        "keygen": "keygen",
-        "tls": "tls",
+        "agent": "cluster.agent",
+        "init": "cluster.init",
+        "config": "cluster.config",
+        "keygen": "cluster.keygen",
+        "tls": "cluster.tls",
     },
     "Monitor a cluster": {
-        "status": "cluster",
-        "members": "cluster",
-        "top": "top",
-        "doctor": "doctor",
-        "ready": "ready",
-        "monitor": "monitor",
+        "status": "cluster.overview",
+        "members": "cluster.overview",
+        "top": "cluster.top",
+        "doctor": "cluster.doctor",
+        "ready": "cluster.ready",
+        "monitor": "cluster.monitor",
     },
-    "Maintain a cluster": {"operator": "operator", "snapshot": "snapshot", "recover": "recover"},
+    "Maintain a cluster": {
+        "operator": "cluster.operator",
+        "snapshot": "cluster.snapshot",
+        "recover": "cluster.recover",
+    },
     "Access control": {"acl": "acl", "login": "login", "logout": "login"},
     "Other": {"completion": "completion", "help": "root", "version": "root"},
 }
@@ -87,7 +96,7 @@ def _end(context: click.Context, error: click.UsageError) -> list[str]:
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
         raise error
     # Imported late, because only usage errors need it.
-    from raftreg.cli.usage_errors import one_line
+    from raftreg.cli.common.usage_errors import one_line
 
     table.warn(one_line(error, context))
     context.exit(2)

@@ -110,7 +110,7 @@ def bench(tmp_path, monkeypatch):
         async def inspect(runner):
             await cluster.open()
 
-        monkeypatch.setattr("raftreg.cli.bench.remote_target", lambda given: cluster)
+        monkeypatch.setattr("raftreg.cli.trials.bench.remote_target", lambda given: cluster)
         monkeypatch.setattr(run._Runner, "_inspect", inspect)
         report = tmp_path / "report.html"
         result = CliRunner().invoke(raftreg, ["bench", "--quiet", "--out", str(report), *arguments])

@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from raftreg.cli import agent_fast_start
+from raftreg.cli.cluster import agent_fast_start
 
 
 @pytest.mark.parametrize(

@@ -10,8 +10,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from raftreg import __version__
+from raftreg.cli.common.transport import Client, CommandFailed
 from raftreg.cli.root import raftreg
-from raftreg.cli.transport import Client, CommandFailed
 from raftreg.config.settings import SETTINGS
 from raftreg.formats.addresses import Address
 from tests.dev_node import DevNode

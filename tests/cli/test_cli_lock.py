@@ -15,11 +15,11 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from raftreg.cli import process_group
-from raftreg.cli.environment import client_for
-from raftreg.cli.lock import SessionLock
+from raftreg.cli.common.environment import client_for
+from raftreg.cli.common.transport import CommandFailed
+from raftreg.cli.kv.lock import SessionLock
 from raftreg.cli.root import raftreg
-from raftreg.cli.transport import CommandFailed
+from raftreg.cli.supervisor import process_group
 from raftreg.client.keys.lock_keys import LOCK_FLAG, SEMAPHORE_FLAG, acquire_operations
 from tests.dev_node import DevNode
 from tests.e2e.cluster import request, wait_until

@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from raftreg.api.dispatch import body_limit
-from raftreg.cli import cluster as cluster_commands
+from raftreg.cli.cluster import overview as cluster_commands
 from raftreg.cli.root import raftreg
 from raftreg.consensus import MemberChange
 from raftreg.consensus.cluster.identity import read_identity, write_identity
@@ -175,7 +175,7 @@ def test_interrupted_replace_resumes_when_run_again(
             raise KeyboardInterrupt
 
         with monkeypatch.context() as patch:
-            patch.setattr("raftreg.cli.operator._show", interrupt)
+            patch.setattr("raftreg.cli.cluster.operator._show", interrupt)
             ended = served.run("replace", "c", "d")
         assert f"raftreg: stopped waiting for d.9; {left}" == ended.stderr
     else:

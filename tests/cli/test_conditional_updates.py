@@ -6,8 +6,8 @@ import pytest
 from click.testing import CliRunner
 
 from raftreg.cli.acl.objects import ObjectKind
+from raftreg.cli.common.transport import Client
 from raftreg.cli.root import raftreg
-from raftreg.cli.transport import Client
 from raftreg.model.acl import MANAGEMENT, READ_ONLY
 from tests.dev_node import DevNode
 from tests.jwts import Issuer

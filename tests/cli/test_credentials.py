@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from raftreg.cli.environment import find_token
+from raftreg.cli.common.environment import find_token
+from raftreg.cli.common.transport import Client
 from raftreg.cli.root import raftreg
-from raftreg.cli.transport import Client
 from raftreg.client.environment import parse_node
 from tests.cli.test_cli import Stranger
 

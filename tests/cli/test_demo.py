@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from raftreg.cli import demo_shop
+from raftreg.cli.common.transport import Client, CommandFailed
 from raftreg.cli.root import raftreg
-from raftreg.cli.transport import Client, CommandFailed
+from raftreg.cli.trials import demo_shop
 from raftreg.errors import StartRefused
 from raftreg.formats.addresses import Address
 from raftreg.runtime.startup import check_free

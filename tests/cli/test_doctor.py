@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from raftreg.cli.cluster import _peer_row
-from raftreg.cli.doctor import _fetch_report
+from raftreg.cli.cluster.doctor import _fetch_report
+from raftreg.cli.cluster.overview import _peer_row
 from raftreg.cli.root import raftreg
 from raftreg.formats.addresses import HttpsAddress
 from raftreg.runtime.findings import CHECKED, NodeReport, examine

@@ -2,7 +2,7 @@
 
 import subprocess
 
-from raftreg.cli.export import make_manifests
+from raftreg.cli.services.export import make_manifests
 from tests.clients.installed import needs, python_of
 from tests.deploy.test_chart import JUDGE, VERSIONS
 

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from raftreg.cli.environment import client_for
-from raftreg.cli.transport import Client, Timeouts, Unreachable
+from raftreg.cli.common.environment import client_for
+from raftreg.cli.common.transport import Client, Timeouts, Unreachable
 from raftreg.client.environment import parse_node
 from raftreg.errors import ConfigError
 from raftreg.formats.addresses import Address
@@ -129,7 +129,7 @@ def test_waiting_for_a_leader_is_reported() -> None:
 
 def test_the_wait_for_a_leader_is_reported_once(capsys, monkeypatch) -> None:
     """`raftreg lock` sends many requests at a time during one outage."""
-    monkeypatch.setattr("raftreg.cli.transport.WAITING_S", 0.05)
+    monkeypatch.setattr("raftreg.cli.common.transport.WAITING_S", 0.05)
     with Stranger(b'""', delay_s=0.3) as silent, ThreadPoolExecutor() as pool:
         client = Client(parse_node(silent.address))
         list(pool.map(client.get, ["/v1/kv/a"] * 3))
@@ -166,7 +166,7 @@ def test_each_address_of_a_name_is_tried(monkeypatch: pytest.MonkeyPatch) -> Non
         monkeypatch.setattr(
             socket, "getaddrinfo", lambda host, _, *rest: resolve("127.0.0.1", ports[host], *rest)
         )
-        monkeypatch.setattr("raftreg.cli.transport.resolve_all", lambda _: ["127.0.0.2", "127.0.0.3"])
+        monkeypatch.setattr("raftreg.cli.common.transport.resolve_all", lambda _: ["127.0.0.2", "127.0.0.3"])
         client = Client(Address("registry.test", 8500))
         assert client.get("/v1/kv/a").json() is True
     assert "registry.test:8500" == well.seen[0]["Host"]

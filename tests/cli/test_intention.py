@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from raftreg.cli.events import _line
-from raftreg.cli.transport import Client
+from raftreg.cli.common.transport import Client
+from raftreg.cli.watches.events import _line
 from raftreg.formats.addresses import Address
 from tests.cli.test_cli import Runner
 from tests.dev_node import DevNode
@@ -78,7 +78,7 @@ def test_commands_show_that_a_service_is_not_enforcing(tmp_path):
 
 
 def test_a_node_without_the_route_is_too_old_for_audit_mode(cli, monkeypatch):
-    monkeypatch.setattr("raftreg.cli.intention._MODE_PATH", "/v1/raftreg/of-a-later-release")
+    monkeypatch.setattr("raftreg.cli.mesh.intention._MODE_PATH", "/v1/raftreg/of-a-later-release")
     result = cli.run("intention", "audit", "db")
     assert 1 == result.exit_code
     assert "too old for audit mode" in result.stderr

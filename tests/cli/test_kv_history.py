@@ -196,7 +196,7 @@ def test_a_terminal_gets_a_prompt_before_keys_are_deleted_or_left_out(cli, monke
     command, before = ("kv", "rollback", "prompt/", "--to", str(first)), kept(cli, "prompt/")
     message = cli.failure(*command)
     assert ('"prompt/short"' in message, "--skip-missing" in message) == (True, True)
-    monkeypatch.setattr("raftreg.cli.kv_history._is_terminal", lambda: True)
+    monkeypatch.setattr("raftreg.cli.kv.history._is_terminal", lambda: True)
     for replies in (b"n\n", b"y\nn\n"):
         assert (1, before) == (cli.run(*command, given=replies).exit_code, kept(cli, "prompt/"))
     result = cli.run(*command, given=b"y\ny\n")
@@ -221,7 +221,7 @@ def test_a_rollback_that_leaves_out_a_setting_fails(cli, node, monkeypatch):
     assert 0 == cli.run(*command, "--dry-run").exit_code
     acquire("held")
     with monkeypatch.context() as patched:
-        patched.setattr("raftreg.cli.kv_history._is_terminal", lambda: True)
+        patched.setattr("raftreg.cli.kv.history._is_terminal", lambda: True)
         assert (1, b"2") == (cli.run(*command, given=b"n\n").exit_code, kept(cli, "part/")["part/a"][0])
     for result in (cli.run(*command, "--dry-run"), cli.run(*command)):
         assert (1, True) == (result.exit_code, '"part/held": a session holds' in result.stderr)

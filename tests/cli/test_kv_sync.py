@@ -9,8 +9,9 @@ import signal
 
 import pytest
 
-from raftreg.cli import kv_changes, kv_sync
-from raftreg.cli.transport import Client, Unreachable
+from raftreg.cli.common.transport import Client, Unreachable
+from raftreg.cli.kv import changes as kv_changes
+from raftreg.cli.kv import sync as kv_sync
 from raftreg.model.keys import LOCK_FLAG, SEMAPHORE_FLAG
 from tests.cli.test_cli import Runner, Stranger
 from tests.cli.test_kv_history import exported, versions

@@ -6,7 +6,7 @@ import zipfile
 
 import pytest
 
-from raftreg.cli import nacos_export
+from raftreg.cli.kv import nacos_export
 from tests.cli.test_cli import Runner
 from tests.nacos.client import nacos_node
 

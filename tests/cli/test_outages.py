@@ -12,10 +12,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from raftreg.cli.events import run_at_bursts
-from raftreg.cli.lock import SessionLock
-from raftreg.cli.outages import CommandWatchState
-from raftreg.cli.transport import Client, Timeouts, Unreachable, call_with_timeout, explain
+from raftreg.cli.common.outages import CommandWatchState
+from raftreg.cli.common.transport import Client, Timeouts, Unreachable, call_with_timeout, explain
+from raftreg.cli.kv.lock import SessionLock
+from raftreg.cli.watches.events import run_at_bursts
 from raftreg.client.environment import parse_node
 from raftreg.testing import ThrowAwayCluster
 from tests.cli.receiver import Receiver
@@ -120,7 +120,7 @@ def test_a_standby_sender_reports_a_replaced_cluster_once_and_sends_a_reset(star
 
 
 def test_a_waiter_gets_the_lock_although_its_node_is_frozen(monkeypatch):
-    monkeypatch.setattr("raftreg.cli.lock.BLOCK_S", 1.0)
+    monkeypatch.setattr("raftreg.cli.kv.lock.BLOCK_S", 1.0)
     with ThrowAwayCluster(3) as cluster:
         addresses = [parse_node(address) for address in cluster.addresses.split(",")]
         holder = SessionLock(Client(addresses[1]), "job/.lock", 1000)
@@ -227,13 +227,13 @@ def test_waiting_commands_outlast_a_deleted_token(start, tmp_path_factory, monke
 
 def test_lock_with_a_long_ttl_reports_a_frozen_node(monkeypatch):
     lines = []
-    monkeypatch.setattr("raftreg.cli.output.warn", lines.append)
+    monkeypatch.setattr("raftreg.cli.common.output.warn", lines.append)
     with ThrowAwayCluster(1) as cluster:
         lock = SessionLock(Client(parse_node(cluster.addresses)), "job/.lock", 1000)
         lock.create("job", "1000s")
         lock.acquire(None)
         cluster.pause("n1")
-        monkeypatch.setattr("raftreg.cli.lock._SILENT_S", 0.1)
+        monkeypatch.setattr("raftreg.cli.kv.lock._SILENT_S", 0.1)
         wait_until("the warning", lambda: bool(lines))
         cluster.resume("n1")
         lock.give_back()
@@ -282,7 +282,7 @@ def test_events_runs_a_command_again_that_could_not_be_started(monkeypatch, caps
         return subprocess.CompletedProcess(command, 0)
 
     monkeypatch.setattr(subprocess, "run", run)
-    monkeypatch.setattr("raftreg.cli.events._PAUSE_MAX_S", 0.01)
+    monkeypatch.setattr("raftreg.cli.watches.events._PAUSE_MAX_S", 0.01)
     run_at_bursts(iter([("change", {"Changes": [{"Key": "a"}]})]), "reload")
     wait_until("the second attempt", lambda: len(inputs) == 2, 10)
     assert inputs[0] == inputs[1]
@@ -302,7 +302,7 @@ def test_a_signal_ends_an_idle_watch_even_if_it_does_not_interrupt_the_wait():
     """This needs a new process, because other tests may have changed signal handlers or masks."""
     program = """
         import asyncio, signal, threading
-        from raftreg.cli.following import _blocking
+        from raftreg.cli.watches.following import _blocking
         async def signal_own_thread():
             await asyncio.sleep(0.2)
             signal.pthread_kill(threading.get_ident(), signal.SIGINT)

@@ -8,10 +8,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from raftreg.cli.envoy_secrets import EnvoySecrets, private_directory
-from raftreg.cli.sidecar_ports import reserve
-from raftreg.cli.sidecar_supervisor import SidecarSupervisor
-from raftreg.cli.transport import CommandFailed, Forbidden, Unreachable
+from raftreg.cli.common.transport import CommandFailed, Forbidden, Unreachable
+from raftreg.cli.mesh.envoy_secrets import EnvoySecrets, private_directory
+from raftreg.cli.mesh.sidecar_ports import reserve
+from raftreg.cli.mesh.sidecar_supervisor import SidecarSupervisor
 from raftreg.errors import ConfigError
 from raftreg.formats.addresses import Address
 from raftreg.xds.bootstrap import CLIENT_CERTIFICATE, ClientTlsFiles, SidecarIdentity, secret_file
@@ -161,7 +161,7 @@ def test_a_port_is_taken_before_envoy_listens_on_it():
 
 def test_a_second_bootstrap_avoids_the_admin_port_of_the_first(cli, monkeypatch):
     listen, admin = free_ports(2)
-    monkeypatch.setattr("raftreg.cli.envoy._ADMIN", Address("127.0.0.1", admin))
+    monkeypatch.setattr("raftreg.cli.mesh.envoy._ADMIN", Address("127.0.0.1", admin))
 
     def admin_port():
         bootstrap = json.loads(cli.run("envoy", "bootstrap", "--listen", str(listen)).stdout)

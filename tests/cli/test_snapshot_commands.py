@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftreg.cli.snapshot import delete_older
+from raftreg.cli.cluster.snapshot import delete_older
 from tests.cli.test_cli import Runner, Stranger
 from tests.cli.test_kv_commands import on_terminal
 from tests.dev_node import DevNode

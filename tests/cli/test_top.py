@@ -3,7 +3,7 @@
 import pytest
 from click.testing import CliRunner
 
-from raftreg.cli import top as module
+from raftreg.cli.cluster import top as module
 from raftreg.cli.root import raftreg
 from tests.dev_node import DevNode
 from tests.e2e.cluster import request

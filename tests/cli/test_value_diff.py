@@ -3,7 +3,7 @@
 import difflib
 import random
 
-from raftreg.cli import value_diff
+from raftreg.cli.kv import value_diff
 
 
 def lines(marks, diff):

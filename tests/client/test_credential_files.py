@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from raftreg.cli.environment import find_token
+from raftreg.cli.common.environment import find_token
 from raftreg.client import AsyncClient, Client, Unavailable
 from raftreg.client.environment import ReloadingTls, tls_source, token_source
 from raftreg.errors import ConfigError

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from raftreg.cli.sidecar_ports import is_in_use
+from raftreg.cli.mesh.sidecar_ports import is_in_use
 from raftreg.formats.addresses import Address
 from tests.clients.installed import ENVOY, needs
 from tests.clients.sidecars import MeshCluster, program, running
@@ -80,7 +80,10 @@ def test_envoy_follows_a_rotated_token_file(mesh, tmp_path, by_ads):
 
 
 def test_a_sidecar_works_without_a_temporary_directory(mesh, tmp_path):
-    main = "from raftreg.cli import envoy_secrets, root; envoy_secrets._USUAL_PARENTS = (); root.raftreg()"
+    main = (
+        "from raftreg.cli import root; from raftreg.cli.mesh import envoy_secrets; "
+        "envoy_secrets._USUAL_PARENTS = (); root.raftreg()"
+    )
     file = tmp_path / "token"
     file.write_text(mesh.token("sealed") + "\n")
     mesh.intentions("sealed", {"web": "allow"})

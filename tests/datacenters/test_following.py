@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from raftreg.cli.following import FollowedQuery
+from raftreg.cli.watches.following import FollowedQuery
 from raftreg.client import AsyncClient
 from raftreg.client.failover import KnownNodes, RegistryRequest
 from raftreg.client.services.discovery import INSTANCES

@@ -9,8 +9,8 @@ from dataclasses import replace
 
 import pytest
 
-from raftreg.cli.run import Instance, LocalProbeResult, Registration
-from raftreg.cli.transport import Client
+from raftreg.cli.common.transport import Client
+from raftreg.cli.services.run import Instance, LocalProbeResult, Registration
 from raftreg.client.environment import parse_node
 from tests.deploy.running import Running
 from tests.dev_node import DevNode

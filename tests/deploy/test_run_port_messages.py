@@ -2,9 +2,9 @@
 
 import threading
 
-from raftreg.cli import run
-from raftreg.cli.run import Instance
-from raftreg.cli.transport import Client
+from raftreg.cli.common.transport import Client
+from raftreg.cli.services import run
+from raftreg.cli.services.run import Instance
 from raftreg.formats.addresses import Address
 from tests.e2e.cluster import free_ports
 

@@ -10,9 +10,9 @@ from unittest.mock import Mock
 import pytest
 
 from raftreg.api.endpoints.mesh.ca import is_open_to_anyone
-from raftreg.cli.certificate_directory import CertificateDirectory
-from raftreg.cli.mesh import _Renewal
-from raftreg.cli.transport import CommandFailed, Unreachable
+from raftreg.cli.common.transport import CommandFailed, Unreachable
+from raftreg.cli.mesh.certificate_directory import CertificateDirectory
+from raftreg.cli.mesh.group import _Renewal
 from raftreg.model.acl import ANONYMOUS
 from tests.access.populated_node import furnish, grant
 from tests.access.test_tables import ADMIN
@@ -84,7 +84,7 @@ def test_certs_follows_a_rotation_and_repeats_a_failed_command(cli, tmp_path):
 def test_certs_reports_an_outage_once_whichever_node_was_tried_last(monkeypatch, capsys):
     errors = [Unreachable(f"none responds; cannot reach n{number}") for number in (1, 2, 1)]
     client = Mock(**{"get.side_effect": [*errors, CommandFailed("ACL not found"), KeyboardInterrupt]})
-    monkeypatch.setattr("raftreg.cli.mesh._PAUSE_S", 0)
+    monkeypatch.setattr("raftreg.cli.mesh.group._PAUSE_S", 0)
     with pytest.raises(KeyboardInterrupt):
         _Renewal(client, "web", None, None).follow()
     first, second = capsys.readouterr().err.splitlines()

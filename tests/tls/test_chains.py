@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID as Usage
 
-from raftreg.cli.transport import CommandRequests, Timeouts, explain
+from raftreg.cli.common.transport import CommandRequests, Timeouts, explain
 from raftreg.client.core.transport import Requests
 from raftreg.client.errors import Unavailable
 from raftreg.client.failover import RegistryRequest

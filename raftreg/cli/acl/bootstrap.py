@@ -9,11 +9,11 @@ from typing import Any, Final
 
 import click
 
-from raftreg.cli import output as table
 from raftreg.cli.acl.objects import TOKEN
 from raftreg.cli.acl.options import OutputFormat, with_client, with_output
-from raftreg.cli.options import TOKEN_FILE, output
-from raftreg.cli.transport import Client, CommandFailed, Forbidden, Unreachable
+from raftreg.cli.common import output as table
+from raftreg.cli.common.options import TOKEN_FILE, output
+from raftreg.cli.common.transport import Client, CommandFailed, Forbidden, Unreachable
 from raftreg.client.environment import parse_node
 from raftreg.errors import ConfigError
 

@@ -7,7 +7,7 @@ import click
 
 from raftreg.cli.acl.objects import ObjectKind
 from raftreg.cli.acl.options import OutputFormat, begin, with_client, with_options, with_output
-from raftreg.cli.transport import Client
+from raftreg.cli.common.transport import Client
 
 
 def add_shared(group: click.Group, kind: ObjectKind, *filters: Callable[[Any], Any]) -> None:

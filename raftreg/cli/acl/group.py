@@ -8,8 +8,8 @@ from raftreg.cli.acl.options import read_secret, with_client
 from raftreg.cli.acl.policies import policy, templated_policy
 from raftreg.cli.acl.roles import role
 from raftreg.cli.acl.tokens import token
-from raftreg.cli.options import CommandGroup
-from raftreg.cli.transport import Client
+from raftreg.cli.common.options import CommandGroup
+from raftreg.cli.common.transport import Client
 
 # Agent token names: in the `consul` command line -> in the API.
 _KINDS = {

@@ -18,8 +18,8 @@ from raftreg.cli.acl.options import (
     with_options,
     with_output,
 )
-from raftreg.cli.options import CommandGroup
-from raftreg.cli.transport import Client
+from raftreg.cli.common.options import CommandGroup
+from raftreg.cli.common.transport import Client
 from raftreg.model.acl import BIND_TYPES
 
 # --- Conversion of a key set (JWKS, RFC 7517) to the PEM keys that auth methods store

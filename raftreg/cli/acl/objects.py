@@ -6,8 +6,8 @@ from typing import Any, Final
 
 import click
 
-from raftreg.cli.conditional_writes import put_if_unchanged
-from raftreg.cli.transport import Client, CommandFailed
+from raftreg.cli.common.conditional_writes import put_if_unchanged
+from raftreg.cli.common.transport import Client, CommandFailed
 from raftreg.errors import ConfigError
 
 _ALIASES: Final = {"anonymous": "00000000-0000-0000-0000-000000000002"}  # used for requests without a token

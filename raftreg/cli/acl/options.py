@@ -13,12 +13,12 @@ from typing import Any, Final
 import click
 from click.core import ParameterSource
 
-from raftreg.cli import output
 from raftreg.cli.acl.objects import ObjectKind
 from raftreg.cli.acl.output import table_of, text_of, text_of_all
-from raftreg.cli.environment import client_for
-from raftreg.cli.options import http_address, read_given
-from raftreg.cli.transport import Client
+from raftreg.cli.common import output
+from raftreg.cli.common.environment import client_for
+from raftreg.cli.common.options import http_address, read_given
+from raftreg.cli.common.transport import Client
 from raftreg.errors import ConfigError
 from raftreg.model.acl_rules import NAMED, PLAIN, unknown_words
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from raftreg.cli.acl.objects import AUTH_METHOD, BINDING_RULE, POLICY, ROLE, TOKEN, ObjectKind
-from raftreg.cli.output import plain
+from raftreg.cli.common.output import plain
 
 _INDENT: Final = "   "
 _FIELDS: Final = {

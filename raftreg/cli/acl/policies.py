@@ -5,7 +5,6 @@ from typing import Any
 
 import click
 
-from raftreg.cli import output
 from raftreg.cli.acl.commands import add_shared
 from raftreg.cli.acl.objects import POLICY
 from raftreg.cli.acl.options import (
@@ -19,8 +18,9 @@ from raftreg.cli.acl.options import (
     with_options,
     with_output,
 )
-from raftreg.cli.options import CommandGroup, display_name
-from raftreg.cli.transport import Client, CommandFailed
+from raftreg.cli.common import output
+from raftreg.cli.common.options import CommandGroup, display_name
+from raftreg.cli.common.transport import Client, CommandFailed
 from raftreg.model.acl_rules import parse_rules, unknown_words
 
 _TEMPLATES = "/v1/acl/templated-policy"

@@ -18,8 +18,8 @@ from raftreg.cli.acl.options import (
     require_links,
     with_output,
 )
-from raftreg.cli.options import CommandGroup
-from raftreg.cli.transport import Client
+from raftreg.cli.common.options import CommandGroup
+from raftreg.cli.common.transport import Client
 
 
 @click.group(cls=CommandGroup)

@@ -21,8 +21,8 @@ from raftreg.cli.acl.options import (
     with_options,
     with_output,
 )
-from raftreg.cli.options import CommandGroup, seconds
-from raftreg.cli.transport import Client
+from raftreg.cli.common.options import CommandGroup, seconds
+from raftreg.cli.common.transport import Client
 
 _MERGE_FIELDS: Final = {
     "merge_policies": ("Policies", "TemplatedPolicies"),

@@ -1,0 +1,167 @@
+"""`raftreg recover`: creates a new cluster from one data directory after a permanent loss of quorum."""
+
+import sys
+from contextlib import ExitStack
+from datetime import UTC, datetime
+from pathlib import Path
+
+import click
+
+from raftreg.cli.common import output as table
+from raftreg.cli.common.options import output, wide
+from raftreg.cli.common.transport import CommandFailed
+from raftreg.clock import SystemClock
+from raftreg.errors import ConfigError
+from raftreg.registry.recovery import RecoveryDirectory
+
+_COLUMNS = (
+    *("Directory", "Node", "Cluster", "Last entry", "Its term", "Snapshot", "Written", "Members"),
+    *("Keys", "Services", "Sessions"),
+)
+_WIDE_COLUMNS = ("Cluster", "Its term", "Snapshot", "Members", "Services", "Sessions")
+
+
+@click.command(short_help="Rebuild a cluster from one node's data after the quorum is permanently lost.")
+@click.option(
+    "--data-dir",
+    "directories",
+    metavar="DIR",
+    multiple=True,
+    required=True,
+    type=click.Path(path_type=Path),
+    help="A surviving data directory. Repeat it to compare several.",
+)
+@click.option("--from-this-node", is_flag=True, help="Create the new cluster from the first directory.")
+@click.option(
+    "--yes-i-understand",
+    "word",
+    metavar="WORD",
+    help="For scripts: the ID of the old cluster, instead of typing it at the prompt.",
+)
+@wide
+@output
+def recover(
+    directories: tuple[Path, ...], from_this_node: bool, word: str | None, wide: bool, as_json: bool
+) -> None:
+    """Inspect the data directories of stopped nodes, and create a new cluster from the first one.
+
+    Use this only if a majority of the voters is permanently lost. Acknowledged writes that are not in the chosen
+    directory are lost too. The new cluster gets a new ID, so that previous members cannot rejoin by accident.
+
+    \b
+      raftreg recover --data-dir /var/lib/raftreg --data-dir /mnt/n2/raftreg
+      raftreg recover --from-this-node --data-dir /var/lib/raftreg
+    """
+    if as_json and from_this_node:
+        raise ConfigError("--json only inspects the directories and cannot be used with --from-this-node")
+    with ExitStack() as stack:
+        data_dirs = [stack.enter_context(RecoveryDirectory(path, SystemClock())) for path in directories]
+        _show(data_dirs, as_json, wide)
+        if as_json:
+            return
+        first = data_dirs[0]
+        if not from_this_node:
+            click.echo(f"\nNothing was changed. {_next_step(data_dirs)}")
+            return
+        _check_first_newest(data_dirs)
+        _warn(first)
+        _confirm(first.survivor.cluster_id, word)
+        cluster_id, previous = first.make_cluster()
+        _print_next_steps(first, cluster_id, previous)
+
+
+def _show(data_dirs: list[RecoveryDirectory], as_json: bool, wide: bool) -> None:
+    rows = []
+    for one in data_dirs:
+        survivor = one.survivor
+        contents = one.contents
+        written = datetime.fromtimestamp(survivor.written_at, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
+        rows.append(
+            (
+                *(survivor.path, survivor.name, survivor.cluster_id, survivor.last_index, survivor.last_term),
+                *(survivor.snapshot_index or None, written, ",".join(one.members())),
+                *(contents.keys, contents.services, contents.sessions),
+            )
+        )
+    if as_json:
+        names = [name.title().replace(" ", "") for name in _COLUMNS]
+        table.show_json([dict(zip(names, map(_plain, row), strict=True)) for row in rows])
+        return
+    table.show(_COLUMNS, rows, long=_WIDE_COLUMNS, wide=wide)
+    for one in data_dirs:
+        if one.survivor.outdated is not None:
+            table.say(f"note: {one.survivor.path} is an outdated copy: {one.survivor.outdated}")
+
+
+def _plain(cell: object) -> object:
+    return str(cell) if isinstance(cell, Path) else cell
+
+
+def _newest_directory(data_dirs: list[RecoveryDirectory]) -> RecoveryDirectory:
+    """Return the directory with the newest Raft log, among those of the same cluster as the first."""
+    cluster_id = data_dirs[0].survivor.cluster_id
+    return max(
+        (one for one in data_dirs if one.survivor.cluster_id == cluster_id),
+        key=lambda one: one.survivor.place,
+    )
+
+
+def _next_step(data_dirs: list[RecoveryDirectory]) -> str:
+    best = _newest_directory(data_dirs).survivor
+    return (
+        f"{best.name} has the newest Raft log. To recover from it, run `raftreg recover --from-this-node "
+        f"--data-dir {best.path}`."
+    )
+
+
+def _check_first_newest(data_dirs: list[RecoveryDirectory]) -> None:
+    """Raise CommandFailed if another directory has a newer Raft log than the first."""
+    first = data_dirs[0].survivor
+    best = _newest_directory(data_dirs).survivor
+    if best.place > first.place:
+        raise CommandFailed(
+            f"{best.path} has a newer Raft log than {first.path}: recover from it, or omit it and "
+            "lose its newer writes"
+        )
+
+
+def _warn(one: RecoveryDirectory) -> None:
+    survivor = one.survivor
+    who = (
+        f"If a majority of the voters among {', '.join(one.members())} can be restarted, do that "
+        "instead: it loses no data."
+    )
+    click.echo(
+        f"\n{who}\n"
+        f"The new cluster starts from Raft log entry {survivor.last_index} of {survivor.name}. "
+        "Acknowledged writes that are not in this log are lost,\n"
+        "and unacknowledged writes may appear. Restart clients that remember an index (blocking "
+        "queries, check-and-set).\n"
+        f"{survivor.name} gets a new node ID and cluster ID, so it and the previous members reject "
+        "each other."
+    )
+
+
+def _confirm(expected: str, word: str | None) -> None:
+    """Raise CommandFailed unless the user confirms with the old cluster's ID."""
+    if word is None:
+        if not sys.stdin.isatty():
+            raise CommandFailed(
+                f"nothing was changed: confirm with --yes-i-understand {expected}, the ID of the old cluster"
+            )
+        word = click.prompt(
+            f"\nType the ID of the old cluster to confirm ({expected})", default="", show_default=False
+        )
+    if word != expected:
+        raise CommandFailed(f'nothing was changed: "{word}" is not the cluster ID {expected}')
+
+
+def _print_next_steps(one: RecoveryDirectory, cluster_id: str, previous: Path) -> None:
+    name = one.survivor.name
+    click.echo(
+        f"\n{name} is the only voter of the new cluster {cluster_id}. Its old files are in {previous}; "
+        "delete them once the cluster works.\n"
+        f"Start {name} as before. Then move the other nodes' data directories away, start each with "
+        f"--join and the Raft address of {name},\n"
+        "and add each with `raftreg operator raft add NAME`."
+    )

@@ -1,0 +1,1 @@
+"""What all commands share: options, requests to the nodes, input files and output."""

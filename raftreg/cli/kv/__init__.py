@@ -1,0 +1,1 @@
+"""The commands for keys, locks and sessions."""

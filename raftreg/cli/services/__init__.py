@@ -1,0 +1,1 @@
+"""The commands that register, find and inspect services."""

@@ -1,0 +1,623 @@
+"""`raftreg run`: starts a program and keeps it registered as a service instance while it runs.
+
+The main thread waits for COMMAND and forwards signals. A second thread probes the port and reports the result. A third
+deregisters the instance before it forwards a stop signal.
+"""
+
+import asyncio
+import os
+import queue
+import signal
+import socket
+import sys
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from types import FrameType
+from typing import Any, Final
+
+import click
+
+from raftreg.cli.common import output as table
+from raftreg.cli.common.environment import client_for
+from raftreg.cli.common.options import http_address, parse_pairs, seconds
+from raftreg.cli.common.outages import CommandWatchState
+from raftreg.cli.common.transport import Client, Timeouts, call_with_timeout
+from raftreg.cli.common.typos import warn_about_lists, warn_about_name
+from raftreg.cli.mesh.envoy import listen_address, xds_addresses
+from raftreg.cli.mesh.sidecar import Sidecar, SidecarOptions, running_sidecar
+from raftreg.cli.services.instances import host_problem
+from raftreg.cli.supervisor.process_group import ProcessGroup, exit_code
+from raftreg.clock import SystemClock
+from raftreg.errors import ConfigError, RaftregError
+from raftreg.formats.addresses import LOOPBACK, Address, address_towards, is_here, likely_address
+from raftreg.model import SIDECAR_ENDING, Probe, Status
+
+# --- The service instance
+
+TTL_S: Final = 10.0
+_DEREGISTER_AFTER: Final = "1m"  # deregistration delay after the host fails
+# The port check's initial status, by the status of the first report. A failing check is registered with a different
+# failing status, because output is stored only when the status changes.
+_INITIAL_STATUS: Final[Mapping[Status, Status]] = {
+    "passing": "passing",
+    "warning": "critical",
+    "critical": "warning",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Instance:
+    """One instance of a service. `address` has no port."""
+
+    name: str
+    id: str
+    address: str
+    port: int
+    tags: tuple[str, ...] = ()
+    meta: Mapping[str, str] | None = None
+    sidecar_port: int = 0
+
+    @property
+    def life_check(self) -> str:
+        """The ID of the TTL check that fails when the host dies. The instance is deregistered a minute later."""
+        return f"service:{self.id}"
+
+    @property
+    def port_check(self) -> str:
+        """The ID of the check for the probe results. Failing it never deregisters, so operators can see why."""
+        return f"service:{self.id}:port"
+
+    def definition(self, status: Status) -> dict[str, Any]:
+        """Return the registration body. `status` is the status of the first report, which follows immediately."""
+        ttl = f"{TTL_S:g}s"
+        life = {
+            "CheckID": self.life_check,
+            "Name": "raftreg run reports",
+            "TTL": ttl,
+            "Status": "passing",
+            "DeregisterCriticalServiceAfter": _DEREGISTER_AFTER,
+        }
+        check_name = f"port {self.port} answers"
+        port = {"CheckID": self.port_check, "Name": check_name, "TTL": ttl, "Status": _INITIAL_STATUS[status]}
+        connect = {}
+        if self.sidecar_port:
+            # An instance that is registered again may lack its sidecar, and must not get plain text meanwhile.
+            port["Status"] = "warning" if status == "critical" else "critical"
+            alias = {"Name": f"health of {self.id}", "AliasService": self.id}
+            connect = {"Connect": {"SidecarService": {"Port": self.sidecar_port, "Checks": [alias]}}}
+        return {
+            "Name": self.name,
+            "ID": self.id,
+            "Address": self.address,
+            "Port": self.port,
+            "Tags": list(self.tags),
+            "Meta": dict(self.meta or {}),
+            "Checks": [life, port],
+            **connect,
+        }
+
+    def environment(self) -> dict[str, str]:
+        """Return the variables that COMMAND gets."""
+        return {
+            "SERVICE_NAME": self.name,
+            "SERVICE_ID": self.id,
+            "SERVICE_ADDRESS": self.address,
+            "SERVICE_PORT": str(self.port),
+            "SERVICE_TAGS": ",".join(self.tags),
+            "SERVICE_META": ",".join(f"{key}={value}" for key, value in (self.meta or {}).items()),
+        }
+
+
+# --- Local probes
+
+TIMEOUT_S: Final = 4.0  # leaves time to report the result within the TTL
+TCP = "tcp"
+NONE = "none"
+HTTP = "http:"
+
+
+@dataclass(frozen=True, slots=True)
+class LocalProbeResult:
+    """A probe result. `answers` is true if the port responded, even with an unhealthy status."""
+
+    status: Status
+    output: str
+    answers: bool = True
+
+
+def is_check(text: str) -> bool:
+    """Return whether `--check` accepts this text."""
+    return text in (TCP, NONE) or text.startswith(f"{HTTP}/")
+
+
+def prober(check: str, address: Address) -> Callable[[], LocalProbeResult]:
+    """Return a function that probes an instance once. `check` is as in `--check`."""
+    if check == NONE:
+        return lambda: LocalProbeResult("passing", "COMMAND runs; nothing else is checked")
+    # Imported here, so that COMMAND starts first.
+    from raftreg.checks import ProbeFactory, ProbeSettings
+    from raftreg.checks.dial import NotProbed, ProbeFailed
+
+    kind = "tcp"
+    target = str(address)
+    if check != TCP:
+        kind = "http"
+        target = f"http://{address}{check.removeprefix(HTTP)}"
+    ask = ProbeFactory(ProbeSettings()).make(Probe(kind, timeout_s=TIMEOUT_S, options={kind.upper(): target}))
+
+    async def outcome() -> LocalProbeResult:
+        found = await ask()
+        return LocalProbeResult(found.status, found.output)
+
+    def probe() -> LocalProbeResult:
+        try:
+            return asyncio.run(outcome())
+        except (ProbeFailed, NotProbed, OSError) as error:  # OSError: out of file descriptors
+            return LocalProbeResult("critical", str(error), answers=False)
+
+    return probe
+
+
+# --- The child process. Stop signals wait for deregistration.
+
+STOPS: Final = frozenset({signal.SIGTERM, signal.SIGINT})
+# COMMAND has its own process group, so that Ctrl-C reaches only this process. Ignoring these signals lets that
+# background group use the terminal without being stopped.
+_IGNORED_SIGNALS: Final = frozenset({signal.SIGTTIN, signal.SIGTTOU})
+_CRASH_SIGNALS: Final = frozenset({signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL})
+_NOT_FORWARDED: Final = _CRASH_SIGNALS | {signal.SIGKILL, signal.SIGSTOP, signal.SIGCHLD}
+# Other signals go only to COMMAND itself: a server reloads on SIGHUP, but its workers would die.
+_GROUP_SIGNALS: Final = STOPS | {signal.SIGQUIT, signal.SIGTSTP, signal.SIGCONT}
+
+
+class ServiceProcess:
+    """A child process to which signals are forwarded."""
+
+    def __init__(
+        self,
+        command: tuple[str, ...],
+        environ: Mapping[str, str],
+        before_stop: Callable[[], None],
+        beside: Callable[[], None],
+    ) -> None:
+        """Start the program. Raises OSError if it cannot be started.
+
+        `before_stop` runs before the first stop signal is forwarded. `beside` runs in a background thread.
+        """
+        self._before_stop = before_stop
+        # SimpleQueue is the only queue that is safe to use in a signal handler.
+        self._stop_signals: queue.SimpleQueue[int] = queue.SimpleQueue()
+        self._pid = 0
+        self._was_stopped = False
+        # Block signals until the child exists. The threads inherit the mask, so only the main thread handles signals.
+        before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        try:
+            self._handle_signals()
+            self._group = ProcessGroup(command, environ, before)
+            self._pid = self._group.pid
+            for work in (self._stop, beside):
+                threading.Thread(target=work, daemon=True).start()
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+    def wait(self) -> int:
+        """Wait for COMMAND and return its exit code (128 + N for signal N). As PID 1, also reap orphans."""
+        while True:
+            pid, status = os.waitpid(-1, 0)
+            if pid == self._pid:
+                self._pid = 0
+                self._was_stopped |= os.WIFSIGNALED(status)
+                return exit_code(status)
+
+    def end_descendants(self) -> None:
+        """If COMMAND was stopped by a signal, terminate its remaining children. Call this after `wait`."""
+        if self._was_stopped:
+            self._group.terminate()
+
+    def _handle_signals(self) -> None:
+        """Install the forwarding handlers. Signals that `nohup` ignores stay ignored, also by COMMAND."""
+        for number in signal.valid_signals() - _NOT_FORWARDED:
+            if number in _IGNORED_SIGNALS:
+                signal.signal(number, signal.SIG_IGN)
+            elif number in STOPS or signal.getsignal(number) != signal.SIG_IGN:
+                signal.signal(number, self._on_signal)
+
+    def _on_signal(self, number: int, frame: FrameType | None) -> None:
+        if number in STOPS:
+            self._stop_signals.put(number)
+            return
+        self._send(number)
+        if number == signal.SIGTSTP:  # Ctrl-Z: stop this process too, so that the shell notices.
+            os.kill(os.getpid(), signal.SIGSTOP)
+
+    def _stop(self) -> None:
+        """Forward stop signals in order, calling `before_stop` before the first."""
+        first = self._stop_signals.get()
+        self._before_stop()
+        self._send(first)
+        while True:
+            self._send(self._stop_signals.get())
+
+    def _send(self, number: int) -> None:
+        if self._pid and number in _GROUP_SIGNALS:
+            self._was_stopped |= number in STOPS
+            self._group.send(number)
+        elif self._pid:
+            with suppress(ProcessLookupError):  # COMMAND just exited.
+                os.kill(self._pid, number)
+
+
+# --- Registration, which is repeated if the catalog loses or changes the instance
+
+_MISSING: Final = "it was missing from the catalog"
+
+
+class Registration:
+    """An instance's registration. Thread-safe: calls are serialized."""
+
+    def __init__(self, client: Client, instance: Instance) -> None:
+        self._client = client
+        self.instance = instance
+        self._lock = threading.Lock()
+        self._is_over = False
+        self._is_registered = False  # confirmed by a response
+        self._maybe_registered = False  # also true if the outcome of a registration is unknown
+        self._state = CommandWatchState(f"registration of {instance.id}")
+
+    def report(self, seen: LocalProbeResult) -> bool:
+        """Report a probe result, registering the instance if its port responds. Return whether it is registered."""
+        with self._lock:
+            if self._is_over:
+                return False
+            try:
+                self._report(seen)
+            except RaftregError as failure:
+                self._state.fail(failure)
+            else:
+                if self._is_registered:
+                    self._state.confirm()
+            return self._is_registered
+
+    def end(self) -> bool:
+        """Deregister the instance permanently. Return whether it was registered."""
+        self._is_over = True
+        with self._lock:
+            was_registered = self._is_registered
+            self._is_registered = False
+            if not self._maybe_registered:
+                return False
+            path = f"/v1/agent/service/deregister/{self.instance.id}"
+            try:
+                self._client.call("PUT", path, accept=(200, 404))
+            except RaftregError as failure:
+                if was_registered:
+                    say(
+                        f"could not deregister {self.instance.id}, whose checks will expire in "
+                        f"{TTL_S:g} s: {failure}"
+                    )
+                return was_registered
+            self._maybe_registered = False
+            if was_registered:
+                say(f"deregistered {self.instance.id}")
+            return was_registered
+
+    def _report(self, seen: LocalProbeResult) -> None:
+        instance = self.instance
+        again = ""
+        if self._is_registered:
+            problem = self._catalog_problem() if self._update(seen) else _MISSING
+            if not problem:
+                return
+            again = f" again, because {problem}"
+        self._is_registered = False
+        if not seen.answers:
+            return
+        self._maybe_registered = True
+        self._client.put("/v1/agent/service/register", instance.definition(seen.status))
+        self._is_registered = True
+        say(f"registered {instance.id} at {instance.address}, port {instance.port}{again}")
+        self._update(seen)  # Re-registering preserves the previous check status.
+
+    def _update(self, seen: LocalProbeResult) -> bool:
+        """Renew both checks. Return False if they no longer exist."""
+        return self._renew(self.instance.port_check, seen.status, seen.output) and self._renew(
+            self.instance.life_check, "passing", f"renewed within {TTL_S:g} s"
+        )
+
+    def _catalog_problem(self) -> str:
+        """Return how the catalog differs from the instance and its sidecar, or "".
+
+        A restored backup can hold the records of an earlier run. Their checks have the same IDs, so renewals would
+        keep them passing, even with a port on which nothing listens any more.
+        """
+        one = self.instance
+        fields = {"Address": one.address, "Port": one.port, "Tags": list(one.tags), "Meta": one.meta}
+        expected: dict[str, Mapping[str, object]] = {one.id: fields}
+        if one.sidecar_port:
+            expected[f"{one.id}{SIDECAR_ENDING}"] = {"Port": one.sidecar_port}
+        for service_id, values in expected.items():
+            response = self._client.call("GET", f"/v1/agent/service/{service_id}", accept=(200, 404))
+            if response.status == 404:
+                return _MISSING
+            record = response.table()
+            for name, value in values.items():
+                if name == "Tags" and record.get("EnableTagOverride"):
+                    continue  # Another program manages the tags.
+                # Tags and Meta may be null or empty.
+                if (record.get(name) or None) != (value or None):
+                    return f"the catalog had another value for {name} of {service_id}"
+        return ""
+
+    def _renew(self, check_id: str, status: Status, output: str) -> bool:
+        path = f"/v1/agent/check/update/{check_id}"
+        body = {"Status": status, "Output": output}
+        return self._client.put(path, body, accept=(200, 404)).status == 200
+
+
+def say(text: str) -> None:
+    """Log a line to standard error, which is shared with COMMAND."""
+    table.warn(text)
+
+
+# --- Supervision while COMMAND runs
+
+POLL_S: Final = 0.2  # probe interval until the port responds
+RETRY_S: Final = 1.0  # after a failed registration
+SILENT_S: Final = 10.0  # warn if the port has not responded by then
+REPORT_S: Final = 3.0  # short enough to fail over to another node within the TTL
+# Deregistration timeout. Docker sends SIGKILL 10 s after SIGTERM, and COMMAND needs some of that time.
+LEAVE_S: Final = 3.0
+
+
+class InstanceReporter:
+    """Probes an instance and reports to the registry. `keep` and `leave` run in different threads."""
+
+    def __init__(
+        self,
+        client: Client,
+        instance: Instance,
+        check: str,
+        *,
+        is_guess: bool,
+        sidecar: Sidecar | None = None,
+    ) -> None:
+        """`check` is the --check value. `is_guess` means that no node name resolved, so the address may be wrong."""
+        self._client = client
+        self._check = check
+        self._address_guessed = is_guess
+        self._registration = Registration(client, instance)
+        self._clock = SystemClock()
+        self._sidecar = sidecar
+        self._ended = threading.Event()
+
+    def keep(self) -> None:
+        """Register the instance once its port responds, then report its health until `leave` is called."""
+        probe = self._prober()
+        pause_s = 0.0
+        warn_at: float | None = self._clock.now() + SILENT_S
+        while not self._ended.wait(pause_s):
+            began = self._clock.now()
+            if self._address_guessed and (found := address_towards(self._client.addresses)):
+                self._address_guessed = False
+                self._registration.instance = replace(self._registration.instance, address=found)
+                probe = self._prober()
+            seen = probe()
+            is_registered = self._registration.report(seen)
+            if seen.answers:
+                warn_at = None
+            elif warn_at is not None and began >= warn_at:
+                warn_at = None
+                one = self._registration.instance
+                say(
+                    f"{one.id} is not registered yet, because port {one.port} does not respond: {seen.output}"
+                )
+            every_s = REPORT_S if is_registered else RETRY_S if seen.answers else POLL_S
+            pause_s = max(0.0, began + every_s - self._clock.now())
+
+    def leave(self, drain_s: float = 0.0) -> None:
+        """Deregister the instance. If it was registered, wait `drain_s` for clients that still use its address."""
+        self._ended.set()
+        if call_with_timeout(LEAVE_S, self._registration.end) is not False:
+            threading.Event().wait(drain_s)
+
+    def _prober(self) -> Callable[[], LocalProbeResult]:
+        """Return a probe of the advertised address, or of loopback if that address is not local (port forwarding)."""
+        instance = self._registration.instance
+        if self._sidecar is not None:
+            return partial(
+                _probe_with_sidecar, self._sidecar, prober(self._check, Address(LOOPBACK, instance.port))
+            )
+        if not is_here(instance.address):
+            return prober(self._check, Address(LOOPBACK, instance.port))
+        probe = prober(self._check, Address(instance.address, instance.port))
+        return _LoopbackWarning(instance, probe)
+
+
+class _LoopbackWarning:
+    """Wraps a probe, and warns once if the instance listens only on loopback."""
+
+    def __init__(self, instance: Instance, probe: Callable[[], LocalProbeResult]) -> None:
+        self._instance = instance
+        self._probe = probe
+        self._loopback_probe = prober(TCP, Address(LOOPBACK, instance.port))
+        self._has_warned = instance.address == LOOPBACK
+
+    def __call__(self) -> LocalProbeResult:
+        seen = self._probe()
+        if not seen.answers and not self._has_warned and self._loopback_probe().answers:
+            self._has_warned = True
+            one = self._instance
+            say(f"{one.id} listens on {LOOPBACK}, but clients connect to {one.address}: bind it to 0.0.0.0")
+        return seen
+
+
+def _probe_with_sidecar(sidecar: Sidecar, probe: Callable[[], LocalProbeResult]) -> LocalProbeResult:
+    if problem := sidecar.problem():
+        return LocalProbeResult("critical", problem, answers=False)
+    result = probe()
+    if result.answers:
+        sidecar.warn_about_bypass()
+    return result
+
+
+# --- The command
+
+NOT_RUNNABLE: Final = 126  # exit codes as in a shell
+NO_PROGRAM: Final = 127
+_TIMEOUTS: Final = Timeouts(connect_s=1.0, answer_s=3.0, tells=False)
+_DNS_TIMEOUT_S: Final = 1.0  # DNS resolution timeout
+
+
+@click.command(
+    context_settings={"allow_interspersed_args": False},
+    short_help="Run a program and keep it registered as a service.",
+)
+@click.argument("command", metavar="COMMAND...", nargs=-1, type=click.UNPROCESSED, required=True)
+@click.option(
+    "--service", "name", envvar="SERVICE_NAME", metavar="NAME", help="Service name.  [SERVICE_NAME]"
+)
+@click.option(
+    "--port",
+    envvar="SERVICE_PORT",
+    type=click.IntRange(1, 65535),
+    metavar="PORT",
+    help="Port on which COMMAND listens. With --mesh, omit it for a job that only calls others.  [SERVICE_PORT]",
+)
+@click.option(
+    "--id",
+    "service_id",
+    envvar="SERVICE_ID",
+    metavar="ID",
+    help="Instance ID.  [SERVICE_ID, or NAME-HOSTNAME-PORT]",
+)
+@click.option(
+    "--address",
+    envvar="SERVICE_ADDRESS",
+    metavar="HOST",
+    help="Address for clients.  [SERVICE_ADDRESS, or the local address that connects to the cluster]",
+)
+@click.option("--tag", "tags", multiple=True, metavar="TEXT", help="Tag. Repeatable.  [SERVICE_TAGS=a,b]")
+@click.option(
+    "--meta", multiple=True, metavar="KEY=VALUE", help="Metadata. Repeatable.  [SERVICE_META=a=1,b=2]"
+)
+@click.option(
+    "--check", default=TCP, metavar="http:/PATH|tcp|none", help="Health check to run against the port.  [tcp]"
+)
+@click.option(
+    "--drain",
+    callback=seconds,
+    default="1s",
+    metavar="DURATION",
+    help="Delay between deregistration and the signal that stops COMMAND.  [1s]",
+)
+@click.option(
+    "--mesh", is_flag=True, help="Start an Envoy sidecar that uses mutual TLS. Needs envoy in PATH."
+)
+@click.option(
+    "--listen",
+    metavar="IP:PORT",
+    callback=listen_address,
+    help="With --mesh, the address for the requests of COMMAND.  [a free port on 127.0.0.1]",
+)
+@click.option(
+    "--inbound",
+    metavar="IP:PORT",
+    callback=listen_address,
+    help="With --mesh, the address for callers.  [a free port on --address]",
+)
+@click.option(
+    "--xds",
+    metavar="HOST:PORT,...",
+    callback=xds_addresses,
+    help="With --mesh, use xDS over gRPC at these addresses.",
+)
+@http_address
+def run(
+    command: tuple[str, ...],
+    name: str | None,
+    port: int | None,
+    service_id: str | None,
+    address: str | None,
+    tags: tuple[str, ...],
+    meta: tuple[str, ...],
+    check: str,
+    drain: float,
+    http_addr: str | None,
+    mesh: bool = False,
+    listen: Address | None = None,
+    inbound: Address | None = None,
+    xds: Sequence[Address] = (),
+) -> None:
+    """Run COMMAND and keep it registered as a service instance while it runs.
+
+    The instance is registered once its port responds. SIGTERM and SIGINT deregister it, and are forwarded to
+    COMMAND and its child processes after --drain. Other signals are forwarded immediately.
+
+    COMMAND gets SERVICE_NAME, SERVICE_ID, SERVICE_ADDRESS, SERVICE_PORT, SERVICE_TAGS and SERVICE_META in its
+    environment. With --mesh it should listen on SERVICE_BIND, and send its requests to SERVICE_PROXY. Exits with the
+    exit code of COMMAND.
+
+    \b
+      raftreg run --service web --port 8080 -- python app.py
+      raftreg run --service web --port 8080 --check http:/health --meta version=7 -- ./web
+    """
+    if mesh and name and port is None and inbound is None and check == TCP:
+        with running_sidecar(client_for(http_addr, _TIMEOUTS), SidecarOptions(name, listen, xds)) as sidecar:
+            sys.exit(_run(command, os.environ | sidecar.environment(), None, drain))
+    if not name or port is None:
+        missing = "--port PORT, or set SERVICE_PORT" if name else "--service NAME, or set SERVICE_NAME"
+        raise ConfigError(f"a service needs a name and a port: give {missing}")
+    if not is_check(check):
+        raise ConfigError(f'--check: expected http:/PATH, tcp or none, got "{check}"')
+    if problem := host_problem(address or ""):
+        raise ConfigError(f"--address: {problem}")
+    if not mesh and (listen or inbound or xds):
+        raise ConfigError("--listen, --inbound and --xds require --mesh")
+    client = client_for(http_addr, _TIMEOUTS)
+    own_address = address or call_with_timeout(_DNS_TIMEOUT_S, partial(address_towards, client.addresses))
+    instance = Instance(
+        name=name,
+        id=service_id or f"{name}-{socket.gethostname()}-{port}",
+        address=own_address or likely_address(),
+        port=port,
+        tags=tags or _env_list("SERVICE_TAGS"),
+        meta=parse_pairs(meta) if meta else parse_pairs(_env_list("SERVICE_META"), "SERVICE_META"),
+    )
+    warn_about_name(name)
+    warn_about_lists(instance.tags, instance.meta)
+    environ = os.environ | instance.environment()
+    is_guess = own_address is None
+    if not mesh:
+        sys.exit(_run(command, environ, InstanceReporter(client, instance, check, is_guess=is_guess), drain))
+    options = SidecarOptions(name, listen, xds, inbound, Address(instance.address, port), is_guess)
+    with running_sidecar(client, options) as sidecar:
+        instance = replace(instance, sidecar_port=sidecar.inbound_port)
+        keeper = InstanceReporter(client, instance, check, is_guess=is_guess, sidecar=sidecar)
+        sys.exit(_run(command, environ | sidecar.environment(), keeper, drain))
+
+
+def _run(
+    command: tuple[str, ...], environ: dict[str, str], keeper: InstanceReporter | None, drain_s: float
+) -> int:
+    """Run COMMAND, and return its exit code. A job has no `keeper`, because it is not registered."""
+    try:
+        if keeper is None:
+            process = ServiceProcess(command, environ, before_stop=lambda: None, beside=lambda: None)
+        else:
+            process = ServiceProcess(command, environ, partial(keeper.leave, drain_s), keeper.keep)
+    except OSError as error:
+        say(f"{command[0]} cannot be run: {error.strerror}")
+        return NO_PROGRAM if isinstance(error, FileNotFoundError) else NOT_RUNNABLE
+    code = process.wait()
+    if keeper is not None:
+        keeper.leave()
+    process.end_descendants()
+    return code
+
+
+def _env_list(variable: str) -> tuple[str, ...]:
+    """Split a comma-separated environment variable."""
+    return tuple(text.strip() for text in os.environ.get(variable, "").split(",") if text.strip())

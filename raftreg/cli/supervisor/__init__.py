@@ -1,0 +1,1 @@
+"""Runs the child processes of commands."""

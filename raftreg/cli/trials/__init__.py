@@ -1,0 +1,1 @@
+"""The commands for trying raftreg out: `raftreg demo`, `bench` and `verify`."""

@@ -1,0 +1,1 @@
+"""The commands that follow changes: `raftreg watch` and `raftreg events`."""
