@@ -38,10 +38,10 @@ def async_test(runner, *arguments, **options):
     return decorate
 
 
-async def until(probe):
+async def until(probe, timeout_s=60):
     """Poll a function, which may be asynchronous, and return its first true result. Raises TimeoutError."""
     pause_s = 0.001
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(timeout_s):
         while True:
             found = probe()
             if found := await found if inspect.isawaitable(found) else found:

@@ -1,4 +1,4 @@
-"""What all tests share: a clean environment, the markers `slow` and `real_time`, and `async def` tests."""
+"""What all tests share: a clean environment, markers, retries, and `async def` tests."""
 
 import asyncio
 import inspect
@@ -11,8 +11,11 @@ from hypothesis import HealthCheck, is_hypothesis_test, settings
 from hypothesis.internal.conjecture import providers
 from hypothesis.internal.constants_ast import Constants
 
+from tests import retention, retries
+
 # The markers that every test in these directories has. A test marked `quick` is exempt from `slow`.
 DIRECTORY_MARKERS = {
+    "access": ("safety",),
     "bench": ("slow", "real_time"),
     "bench_command": ("slow", "real_time"),
     "cli": ("slow", "real_time"),
@@ -22,7 +25,7 @@ DIRECTORY_MARKERS = {
     "crash": ("slow",),
     "deploy": ("slow", "real_time"),
     "e2e": ("slow", "real_time"),
-    "matrix": ("slow",),
+    "matrix": ("slow", "real_time"),
     "sim": ("slow",),
     "ui": ("slow", "real_time"),
 }
@@ -30,7 +33,8 @@ MARKERS = (
     "slow: runs only with ./tests/run.sh --all",
     "quick: runs by default, although it is a property test or its directory is slow",
     "newest: runs with ./tests/run.sh --newest, although it is slow",
-    "real_time: depends on real clocks, sockets or processes, so --rerun-real-time may repeat it",
+    "real_time: depends on real clocks, sockets or processes, so --retry applies to it",
+    "safety: a timeout may mean lost data, two holders or forbidden access, so it is never retried",
 )
 
 # Hypothesis deadlines would measure the machine's load, not the code. Every run tries the same examples, and
@@ -56,17 +60,24 @@ def _no_settings_from_outside(monkeypatch: pytest.MonkeyPatch) -> None:
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Add the options of this test suite."""
     parser.addoption("--rewrite", action="store_true", help="rewrite the golden scripts; read the diff")
-    parser.addoption("--rerun-real-time", action="store_true", help="repeat a failed real_time test once")
+    parser.addoption(
+        "--retry", action="store_true", help="retry once after a setup failure or missed deadline"
+    )
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the markers."""
+    """Register the plugins and markers, before pytest chooses its temporary directory."""
+    retention.use_own_directory(config)
+    config.pluginmanager.register(retention)
+    if config.getoption("--retry"):
+        config.pluginmanager.register(retries)
     for marker in MARKERS:
         config.addinivalue_line("markers", marker)
 
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Add the implied markers, before `-m` selects by them. Property tests are slow."""
     for item in items:
         implied = set(DIRECTORY_MARKERS.get(item.path.relative_to(Path(__file__).parent).parts[0], ()))
@@ -76,8 +87,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             implied.discard("slow")
         for marker in implied:
             item.add_marker(marker)
-        if config.getoption("--rerun-real-time") and item.get_closest_marker("real_time"):
-            item.add_marker(pytest.mark.flaky(reruns=1, reruns_delay=2))
 
 
 @pytest.hookimpl(tryfirst=True)

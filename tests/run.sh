@@ -14,9 +14,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 exec </dev/null
 source cluster/venv.sh
 
-# A test marked real_time may fail when the machine stalls. It runs once more, and the summary lists it as RERUN,
-# with the traceback of its failure.
-rerun=(--rerun-real-time --rerun-show-tracebacks -raR)
+# Only a setup failure or a missed deadline is retried (tests/failures.py). The summary lists it as RERUN, with its traceback.
+rerun=(--retry --rerun-show-tracebacks -raR)
 parallel=(--numprocesses auto --dist loadfile)
 
 if [[ ${1:-} == --newest ]]; then
@@ -68,8 +67,7 @@ status=0
 wait "$mypy" || status=1
 cat "$types"
 if [[ $status == 0 && -n ${processes:-} ]]; then
-    # They mostly wait, so two run at a time. Those that fail run again with the machine for themselves.
-    "$bin/python" -m pytest -ra --numprocesses 2 --dist loadfile "${processes[@]}" ||
-        "$bin/python" -m pytest "${rerun[@]}" --last-failed "${processes[@]}" || status=$?
+    # They mostly wait, so two run at a time.
+    "$bin/python" -m pytest "${rerun[@]}" --numprocesses 2 --dist loadfile "${processes[@]}" || status=$?
 fi
 exit "$status"

@@ -1,4 +1,4 @@
-"""The test suite's own rules: which tests are slow, which may be rerun, and how `async def` tests run."""
+"""The test suite's own rules: which tests are slow, and how `async def` tests run."""
 
 import re
 import shutil
@@ -26,11 +26,6 @@ async def test_plain(tmp_path):
     await asyncio.sleep(0)
     assert not tmp_path.is_dir()
 
-@pytest.mark.real_time
-def test_flaky(runs=[]):
-    runs.append(1)
-    assert len(runs) == 2
-
 @pytest.mark.slow
 def test_slow(): ...
 """,
@@ -52,13 +47,13 @@ def outcomes(tmp_path_factory):
     for name, text in FILES.items():
         (root / "tests" / name).parent.mkdir(parents=True)
         (root / "tests" / name).write_text(text)
-    for name in ("conftest.py", "asynchronous.py"):
+    for name in ("conftest.py", "asynchronous.py", "failures.py", "retention.py", "retries.py"):
         shutil.copy(HERE / name, root / "tests")
-    options = ["--import-mode=importlib", "-v", "--rerun-real-time", "-m", "not slow", "tests"]
+    options = ["--import-mode=importlib", "-v", "-m", "not slow", "tests"]
     done = subprocess.run(
         [sys.executable, "-m", "pytest", *options],
         cwd=root,
-        env={},
+        env={"TMPDIR": str(root)},
         capture_output=True,
         text=True,
         check=False,
@@ -71,13 +66,9 @@ def outcomes(tmp_path_factory):
 
 
 def test_async_tests_run_and_can_fail(outcomes):
-    """With or without a runner. They are not rerun."""
+    """With or without a runner."""
     assert ["PASSED"] == outcomes["test_on_runner[1]"]
     assert ["FAILED"] == outcomes["test_on_runner[2]"] == outcomes["test_plain"]
-
-
-def test_real_time_test_is_rerun_once(outcomes):
-    assert ["RERUN", "PASSED"] == outcomes["test_flaky"]
 
 
 def test_slow_tests_are_left_out_by_default(outcomes):

@@ -19,6 +19,7 @@ from typing import Any, Self, TypeVar
 
 from raftreg.testing.process import PORTS, as_flags, launch
 from raftreg.testing.process import free_ports as find_free_ports
+from tests.failures import DeadlineMissed, exit_failure
 
 T = TypeVar("T")
 START_TIMEOUT_S = 60.0
@@ -97,13 +98,14 @@ def free_ports(count: int) -> list[int]:
 
 
 def wait_until(what: str, probe: Callable[[], T | None], timeout_s: float = START_TIMEOUT_S) -> T:
-    """Return the first result of `probe` that is neither None nor False. Fails with `what` after the timeout."""
+    """Return the first result of `probe` that is neither None nor False. Raises DeadlineMissed."""
     deadline = time.monotonic() + timeout_s
     while True:
         answer = probe()
         if answer is not None and answer is not False:
             return answer
-        assert time.monotonic() < deadline, f"{what}: not within {timeout_s:g} s"
+        if time.monotonic() >= deadline:
+            raise DeadlineMissed(f"{what}: not within {timeout_s:g} s")
         time.sleep(0.02)
 
 
@@ -164,9 +166,9 @@ class Node:
     def is_ready(self) -> bool:
         """Whether /readyz says 200; AssertionError with the log if the process has ended."""
         assert self.process is not None
-        assert self.process.poll() is None, (
-            f"{self.name} ended with {self.process.returncode}:\n{self.tail()}"
-        )
+        if self.process.poll() is not None:
+            message = f"{self.name} ended with {self.process.returncode}:\n{self.tail()}"
+            raise exit_failure(message, self.tail(1))
         try:
             return self.get("/readyz", timeout_s=5.0).status == 200
         except OSError:
@@ -238,7 +240,7 @@ class Cluster:
     def show_logs(self) -> None:
         """The last lines of every node, to standard error."""
         for node in (*self.nodes.values(), *self.guests):
-            sys.stderr.write(f"--- the last lines of {node.name}\n{node.tail()}\n")
+            sys.stderr.write(f"--- the last lines of {node.log}\n{node.tail()}\n")
 
     def guest(self, name: str, label: str, **settings: str) -> Node:
         """Another process under the name of a node, on ports and in a data directory of its own; not started."""
