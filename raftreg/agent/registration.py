@@ -4,6 +4,8 @@ import contextlib
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from msgspec.structs import replace
+
 from raftreg.access.authorizer import RequiredPermission
 from raftreg.access.preconditions import write_step
 from raftreg.agent.aliases import scope_aliases
@@ -11,11 +13,13 @@ from raftreg.agent.caller import Caller, LocalNode
 from raftreg.agent.lookup import find_service, permission_for, permitted
 from raftreg.duties.messages import AGAIN_CALL
 from raftreg.errors import NoLeader, NotApplied, OutcomeUnknown, Refused
-from raftreg.model import MEMBER_ABSENT, SERF_HEALTH, SERVER_SERVICE, Check, Service
+from raftreg.model import MEMBER_ABSENT, SERF_HEALTH, SERVER_SERVICE, Check, Probe, Service
+from raftreg.model.instances import SOURCE
 from raftreg.registry import ReadOptions
 from raftreg.registry.member_advice import NOT_CAUGHT_UP
 from raftreg.state.commands import Deregister, Register
 from raftreg.state.instance_lookup import place_of
+from raftreg.state.placement import stored_check_id
 from raftreg.state.queries import CheckById, ChecksCalled, ServicesCalled
 from raftreg.versions import HOSTS, INSTANCES
 
@@ -91,8 +95,38 @@ async def reset_check_timers(context: LocalNode, place: str, checks: Iterable[Ch
             await context.registry.whole.tell_leader(AGAIN_CALL, timers)
 
 
+async def write_check(caller: Caller, check: Check, *, sets_status: bool) -> None:
+    """Register a check on its node. Unless `sets_status`, an unchanged check keeps its status, and so its sessions."""
+    command = Register(check.node, checks=(check,), moves=bool(check.service_id))
+    # An alias is stored with its scope, so compare it in that form.
+    if not sets_status and _is_registered(caller.node, scope_aliases(caller.node, command).checks[0]):
+        command = replace(command, keep_status=(check.id,))
+    await register(caller, command)
+
+
+def _is_registered(context: LocalNode, check: Check) -> bool:
+    """Return whether the catalog has this check with the same probe."""
+    host = context.registry.state.catalog.host(check.node)
+    if host is None:
+        return False
+    service = host.services.get(check.service_id)
+    check_id = check.id if service is None else stored_check_id(host, check.id, service, may_replace=True)
+    stored = host.checks.get(check_id)
+    return (
+        stored is not None and stored.service_id == check.service_id and _test_of(stored) == _test_of(check)
+    )
+
+
+def _test_of(check: Check) -> Probe | None:
+    """Return the check's probe without the note of who registered it."""
+    if check.probe is None:
+        return None
+    options = {name: value for name, value in (check.probe.options or {}).items() if name != SOURCE}
+    return replace(check.probe, options=options)
+
+
 async def register_check(
-    caller: Caller, service_id: str, check_of: Callable[[Service], Check]
+    caller: Caller, service_id: str, check_of: Callable[[Service], Check], *, sets_status: bool = True
 ) -> Check | None:
     """Register a check on its service's node, retrying if the service moves concurrently.
 
@@ -106,7 +140,7 @@ async def register_check(
             return None
         check = check_of(service)
         try:
-            await register(caller, Register(service.node, checks=(check,), moves=True))
+            await write_check(caller, replace(check, node=service.node), sets_status=sets_status)
         except Refused:
             if tried == service.node:
                 raise

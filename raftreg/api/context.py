@@ -14,6 +14,7 @@ from raftreg.api.hints import Hints
 from raftreg.api.logins.jwks import KeyCache
 from raftreg.api.rejected_registrations import RejectedRegistrations
 from raftreg.api.schema.event_stream import EventViews
+from raftreg.checks.dial import HostResolver
 from raftreg.clock import Clock
 from raftreg.datacenters import Datacenters
 from raftreg.datacenters.export_scheduler import ExportScheduler
@@ -152,6 +153,7 @@ class ApiContext(FrozenStruct, Generic[View], frozen=True):
     unreachable_checks: set[tuple[str, str]] = field(default_factory=set)
     exports: ExportScheduler = field(default_factory=ExportScheduler)
     cluster_id: Callable[[], str] = str  # returns "" until the node belongs to a cluster
+    host_resolver: HostResolver = field(default_factory=HostResolver)
 
     @property
     def removal_hold(self: "ApiContext") -> RemovalHold | None:

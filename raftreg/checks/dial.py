@@ -364,17 +364,24 @@ class Connector:
         self._contexts = contexts
 
     async def connect(
-        self, protocol: Callable[[], asyncio.Protocol], target: Address, deadline: float, *, tls: bool
+        self,
+        protocol: Callable[[], asyncio.Protocol],
+        target: Address,
+        deadline: float,
+        *,
+        tls: bool,
+        host_name: str = "",
     ) -> asyncio.Transport:
         """Connect, with TLS if `tls` is set. `deadline` is in event loop time.
 
+        `host_name` is the name that the certificate must have, if that is not the target's host.
         Raises TLSFailed, and the errors of `dial`.
         """
         loop = asyncio.get_running_loop()
         context = None
         name = None
         if tls:
-            name = self._server_name or target.host
+            name = self._server_name or host_name or target.host
             _check_name(name)
             context = await self._contexts.get(skip_verify=self._skip_verify, http2=self._speaks_http2)
 

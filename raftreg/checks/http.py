@@ -8,6 +8,8 @@ from collections.abc import Mapping
 from typing import Final, cast
 from urllib.parse import SplitResult, quote, unquote, urljoin, urlsplit
 
+from msgspec.structs import replace
+
 from raftreg.checks.dial import (
     NOT_TLS,
     Connector,
@@ -19,6 +21,7 @@ from raftreg.checks.dial import (
     TLSFailed,
     system_text,
 )
+from raftreg.checks.localhost import is_localhost, was_localhost
 from raftreg.checks.result import CheckOutcome, Tail, output_max
 from raftreg.formats.addresses import Address
 from raftreg.formats.lazy_regex import lazy_pattern
@@ -46,6 +49,7 @@ class ResponseReader:
         self.status = 0
         self.reason = ""
         self.location: str | None = None
+        self.is_from_this_machine = False
         self.body = Tail(output_max)
         self._head_only = head_only
         self._pending = bytearray()
@@ -165,6 +169,7 @@ class HttpExchange(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transport is not a subclass.
+        self._reader.is_from_this_machine = _is_within_machine(transport)
         self._transport.write(self._request)
 
     def data_received(self, data: bytes) -> None:
@@ -202,6 +207,13 @@ class HttpExchange(asyncio.Protocol):
             self._transport.abort()
 
 
+def _is_within_machine(transport: asyncio.BaseTransport) -> bool:
+    """A connection to one of this machine's addresses also has that address as its source."""
+    source = transport.get_extra_info("sockname")
+    peer = transport.get_extra_info("peername")
+    return bool(source and peer and source[0] == peer[0])
+
+
 TIMEOUT_S: Final = 10.0
 REDIRECTS_MAX: Final = 10
 USER_AGENT: Final = "Consul Health Check"  # applications recognise health checks by it
@@ -228,6 +240,7 @@ class HttpTarget(FrozenStruct, frozen=True):
     host: str  # the value of the Host header
     uri: str
     credentials: str  # for an Authorization header, if the URL names a user
+    host_name: str = ""  # the URL's host, if `address` has another one
 
 
 def parse_target(url: str) -> HttpTarget:
@@ -303,6 +316,7 @@ class HTTPProbe:
         self._url = str(options.get("HTTP", ""))
         self._method = str(options.get("Method", "")) or "GET"
         self._headers = _headers(options.get("Header"))
+        self._was_localhost = was_localhost(self._headers)
         self._body = str(options.get("Body", "")).encode("utf-8", "surrogateescape")
         self._follow_redirects = not options.get("DisableRedirects")
         self._timeout_s = probe.timeout_s or TIMEOUT_S
@@ -338,6 +352,10 @@ class HTTPProbe:
                 return result
             before = target
             target = parse_target(urljoin(target.url, result.location))
+            if is_localhost(target.address.host) and (self._was_localhost or not result.is_from_this_machine):
+                # A server that says `localhost` means its own machine.
+                address = Address(before.address.host, target.address.port)
+                target = replace(target, address=address, host_name=target.address.host)
             if result.status in (301, 302, 303):
                 method = "HEAD" if method == "HEAD" else "GET"
                 body = b""
@@ -358,7 +376,11 @@ class HTTPProbe:
         transport = None
         try:
             transport = await self._connector.connect(
-                lambda: HttpExchange(request, reader, done), target.address, self._deadline, tls=target.is_tls
+                lambda: HttpExchange(request, reader, done),
+                target.address,
+                self._deadline,
+                tls=target.is_tls,
+                host_name=target.host_name,
             )
             async with asyncio.timeout_at(self._deadline):
                 await done

@@ -68,6 +68,12 @@ def _retargeted_http(options: Options, host: str) -> Options:
     return {**retargeted, **_tls_name(options, old_host)} if parts.scheme == "https" else retargeted
 
 
+def was_localhost(headers: Mapping[str, list[str]]) -> bool:
+    """Return whether an HTTP check has the `Host` header that `aimed_at` leaves behind."""
+    authority = headers.get("Host", [""])[0]
+    return any(is_localhost(host.strip("[]")) for host in (authority, authority.rpartition(":")[0]))
+
+
 def _tls_name(options: Options, old_host: str) -> dict[str, object]:
     return {"TLSServerName": options.get("TLSServerName") or old_host.strip("[]")}
 

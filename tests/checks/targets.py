@@ -45,13 +45,13 @@ class Target:
             writer.close()
 
     @asynccontextmanager
-    async def listening(self, *, tls: bool = False) -> AsyncIterator["Target"]:
+    async def listening(self, *, tls: bool = False, host: str = "127.0.0.1") -> AsyncIterator["Target"]:
         """Listen on a free port inside the block."""
         context = None
         if tls:
             context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
             context.load_cert_chain(CERTIFICATE)
-        server = await asyncio.start_server(self._serve, "127.0.0.1", 0, ssl=context)
+        server = await asyncio.start_server(self._serve, host, 0, ssl=context)
         self.port = server.sockets[0].getsockname()[1]
         async with server:
             yield self

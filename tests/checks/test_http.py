@@ -1,5 +1,6 @@
 """HTTP probes against real targets."""
 
+import sys
 from typing import Any
 
 import pytest
@@ -87,6 +88,19 @@ async def test_credentials_are_dropped_on_a_cross_host_redirect() -> None:
             assert "passing" == (await probed("http", HTTP=target.url, Header=headers)).status
         assert b"secret" not in other.requests[0]
         assert b"X-Other: told" in other.requests[0]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs a second loopback address")
+@pytest.mark.parametrize("host_header", [{}, {"Host": ["localhost:80"]}])
+@async_test(run)
+async def test_redirect_to_localhost_stays_on_the_targets_machine(*, host_header: dict[str, Any]) -> None:
+    moves = [answer("308 Moved", b"", f"Location: {to}") for to in ("http://localhost:PORT/a", "/b")]
+    async with Target(*moves, answer("200 OK")).listening(host="127.0.0.2") as target:
+        headers = {"Authorization": ["secret"], **host_header}
+        outcome = await probed("http", HTTP=f"http://127.0.0.2:{target.port}/", Header=headers)
+    assert "passing" == outcome.status
+    assert target.requests[2].startswith(f"GET /b HTTP/1.1\r\nHost: localhost:{target.port}".encode())
+    assert b"Authorization: secret" in target.requests[2]
 
 
 @async_test(run)

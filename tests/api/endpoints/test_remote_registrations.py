@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from raftreg.api.hints import HINT
+from raftreg.checks.dial import HostResolver
 from raftreg.checks.localhost import aimed_at, targets_localhost
 from raftreg.model import Check, Probe
 from raftreg.state.queries import CheckById, NodeServices
@@ -67,13 +68,48 @@ async def test_localhost_in_a_check_means_the_clients_host(trio: Trio) -> None:
     more = {"Name": "more", "ServiceID": "web", "HTTP": "http://127.0.0.1/", "Interval": "10s"}
     await trio.put("b", "/v1/agent/check/register", more, client=CLIENT)
     assert f"http://{CLIENT}/" == url_of(trio, "a", "more")
-    reply = await trio.put("b", "/v1/agent/check/register", more, client="10.9.9.9")
-    assert "localhost is the machine of node a" in reply.headers[HINT]
-    assert "http://127.0.0.1/" == url_of(trio, "a", "more")
+    await trio.put("b", "/v1/agent/check/register", more, client="10.9.9.9")
+    assert f"http://{CLIENT}/" == url_of(trio, "a", "more")
     trio.contexts["b"] = replace(trio.contexts["b"], scripts="any")
     script = {"Name": "script", "ServiceID": "web", "Args": ["curl", "localhost"], "Interval": "10s"}
     reply = await trio.put("b", "/v1/agent/check/register", script, client=CLIENT)
     assert "the script of this check runs on the machine of node a" in reply.headers[HINT]
+
+
+class Names(HostResolver):
+    async def addresses(self, host: str) -> list[str]:
+        if host == "unknown.example":
+            raise OSError("no such host")
+        if host == "slow.example":
+            raise TimeoutError
+        names = {"sender.example": CLIENT, "other.example": "10.8.8.8", "member.example": "10.0.0.1"}
+        return [names.get(host, host)]
+
+
+@pytest.mark.parametrize(
+    ("address", "probed"),
+    [
+        ("10.8.8.8", "10.8.8.8"),
+        ("2001:db8::8", "[2001:db8::8]"),
+        ("other.example", "other.example"),
+        ("slow.example", "slow.example"),
+        ("sender.example", CLIENT),
+        ("unknown.example", CLIENT),
+        ("10.0.0.1", "localhost"),
+        ("member.example", "localhost"),
+        ("127.0.0.1", "localhost"),
+    ],
+)
+@async_test(run)
+async def test_localhost_means_the_instances_machine(trio: Trio, *, address: str, probed: str) -> None:
+    for node in "ab":
+        trio.contexts[node] = replace(trio.contexts[node], host_resolver=Names())
+    reply = await trio.put("a", SERVICE, TUTORIAL | {"Address": address}, client=CLIENT)
+    assert f"http://{probed}:5000/health" == url_of(trio, "a", "service:web")
+    assert (probed == "localhost") == ("localhost is the machine of node a" in reply.headers.get(HINT, ""))
+    more = {"Name": "more", "ServiceID": "web", "HTTP": "http://localhost/", "Interval": "10s"}
+    await trio.put("b", "/v1/agent/check/register", more, client=CLIENT)
+    assert f"http://{probed}/" == url_of(trio, "a", "more")
 
 
 @async_test(run)

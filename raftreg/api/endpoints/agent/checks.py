@@ -12,12 +12,13 @@ from raftreg.api.callers import HttpCaller
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.check_restrictions import refuse_unprobed
 from raftreg.api.endpoints.agent.host_view import visible_checks
-from raftreg.api.endpoints.agent.records import find_check, mark_filtered, readable
+from raftreg.api.endpoints.agent.records import find_check, find_service, mark_filtered, readable
 from raftreg.api.endpoints.agent.remote_registrations import (
     adapt_to_client,
     expects_local_agent,
     hint_at_checks,
     hint_at_node_check,
+    instance_machine,
     registering_client,
     with_source,
 )
@@ -28,6 +29,7 @@ from raftreg.api.responses import empty_response, local_rows_response
 from raftreg.api.schema.agent import CHECK_DEFINITION, CHECK_UPDATE, STATUSES, check_of
 from raftreg.api.schema.decode import decode_body
 from raftreg.api.schema.encode import agent_check_json
+from raftreg.checks.localhost import targets_localhost
 from raftreg.errors import Refused
 from raftreg.http.connection import heartbeat_interval_s
 from raftreg.http.large_json import OBJECT
@@ -35,7 +37,6 @@ from raftreg.http.message import Request, Response
 from raftreg.model import Check, Service
 from raftreg.model.instances import check_source, service_source
 from raftreg.state.catalog_indexes import MARK
-from raftreg.state.commands import Register
 from raftreg.state.host import Host
 
 
@@ -71,9 +72,13 @@ async def register(context: ApiContext, request: Request) -> Response:
     body = decode_body(request.body, CHECK_DEFINITION)
     check = check_of(body, context.node_name)
     refuse_unprobed(context, request, (check,))
+    # The client reports the status of a TTL check. For other checks, Status is only the initial value.
+    sets_status = check.type == "ttl" and bool(body.get("Status"))
     if check.service_id:
+        machine = await _localhost_machine(context, request, check)
+        attach = partial(_attach_check, context, request, check, machine)
         written = await agent.register_check(
-            HttpCaller(context, request), check.service_id, partial(_attach_check, context, request, check)
+            HttpCaller(context, request), check.service_id, attach, sets_status=sets_status
         )
         if written is None:
             raise Refused(404, f'ServiceID "{check.service_id}" does not exist')
@@ -81,7 +86,7 @@ async def register(context: ApiContext, request: Request) -> Response:
     else:
         await catch_up(context)
         check = _node_check(context, with_source(context, request, check, None))
-        await agent.register(HttpCaller(context, request), Register(context.node_name, checks=(check,)))
+        await agent.write_check(HttpCaller(context, request), check, sets_status=sets_status)
     response = empty_response()
     if not check.service_id and expects_local_agent(context, request):
         hint_at_node_check(context, request, response)
@@ -106,10 +111,23 @@ def _registered_by(host: Host, check: Check) -> str:
     return check_source(check) or ("" if service is None else service_source(service))
 
 
-def _attach_check(context: ApiContext, request: Request, check: Check, service: Service) -> Check:
+async def _localhost_machine(context: ApiContext, request: Request, check: Check) -> str | None:
+    """Return the host that replaces `localhost` in the check of a service, if any."""
+    if not targets_localhost(check):
+        return None
+    await catch_up(context)
+    service = find_service(context, request, check.service_id, "write")
+    if service is None or not context.registry.has_permission("service", "write", service.name):
+        return None
+    return await instance_machine(context, request, service)
+
+
+def _attach_check(
+    context: ApiContext, request: Request, check: Check, machine: str | None, service: Service
+) -> Check:
     """Attach the check to `service` and to that service's node."""
     there = replace(with_source(context, request, check, service), node=service.node, service_id=service.id)
-    return adapt_to_client(registering_client(context, request), service, (there,))[1][0]
+    return adapt_to_client(registering_client(context, request), service, (there,), machine)[1][0]
 
 
 async def deregister(context: ApiContext, request: Request) -> Response:

@@ -1,27 +1,35 @@
 """Adapts agent registrations that come from another machine.
 
 Consul clients expect an agent on their own host, so they omit the service address and check `localhost`. With
-register-address = client, the client's address is used for both. Response hints report these substitutions and likely
-mistakes.
+register-address = client, the address defaults to the client's, and `localhost` means the instance's machine. Response
+hints report these substitutions and likely mistakes.
 """
 
+import asyncio
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
 from raftreg.agent.lookup import is_loopback_alias
-from raftreg.api.callers import client_address, is_remote, source_address, source_of_connection
+from raftreg.api.callers import (
+    client_address,
+    is_own_address,
+    is_remote,
+    source_address,
+    source_of_connection,
+)
 from raftreg.api.context import ApiContext
 from raftreg.api.hints import quoted
 from raftreg.api.schema.catalog import Body
-from raftreg.checks.localhost import aimed_at, targets_localhost
+from raftreg.checks.localhost import aimed_at, is_localhost, targets_localhost
 from raftreg.http.message import Request, Response
 from raftreg.model import OWN_HOST, Check, Service
 from raftreg.model.instances import LOOPBACK, SOURCE, UNKNOWN_HOST, fold_address, service_source
 
 _NANOSECONDS_MAX: Final = 1e-6  # seconds; a shorter duration was a number without a unit
 _DURATIONS: Final = ("Interval", "Timeout", "TTL", "DeregisterCriticalServiceAfter")
+_LOOKUP_S: Final = 1.0  # how long a registration waits for a name server
 _ZONE: Final = "%"  # marks a link-local address, which other machines cannot use
 
 
@@ -46,10 +54,42 @@ def default_address(context: ApiContext, request: Request) -> str | None:
     return registering_client(context, request)
 
 
+async def instance_machine(context: ApiContext, request: Request, service: Service) -> str | None:
+    """Return the host that `localhost` stands for in this request's checks of `service`. None means the member."""
+    client = registering_client(context, request)
+    address = fold_address(service.address).strip("[]")
+    member = context.registry.state.catalog.host(service.node)
+
+    def is_member(host: str) -> bool:
+        if is_localhost(host) or (member is not None and host == fold_address(member.node.address)):
+            return True
+        return service.node == context.node_name and is_own_address(context, request, host)
+
+    if not expects_local_agent(context, request) or not address:
+        return None
+    if is_member(address) or (client is not None and is_member(client)):
+        return None
+    try:
+        async with asyncio.timeout(_LOOKUP_S):
+            resolved = await context.host_resolver.addresses(address)
+    except TimeoutError:
+        return address
+    except OSError:
+        # A name that the node cannot resolve is usually what the sender calls itself.
+        return client or address
+    if client in resolved:
+        return client
+    return None if any(map(is_member, resolved)) else address
+
+
 def from_host(
-    context: ApiContext, request: Request, service: Service, checks: Sequence[Check]
+    context: ApiContext,
+    request: Request,
+    service: Service,
+    checks: Sequence[Check],
+    machine: str | None = None,
 ) -> tuple[Service, tuple[Check, ...]]:
-    """Record the request's source address in a service. If it runs there, point its localhost checks there too."""
+    """Record the request's source address in a service, and adapt it as `adapt_to_client` does."""
     source = source_address(context, request)
     if source == UNKNOWN_HOST and not service.address:
         # Every node's machine may run a service with this ID, and those must not replace each other.
@@ -57,7 +97,7 @@ def from_host(
         source = sender if sender in (LOOPBACK, fold_address(context.advertise_address)) else source
     if source:
         service = replace(service, extra={**(service.extra or {}), SOURCE: source})
-    return adapt_to_client(registering_client(context, request), service, checks)
+    return adapt_to_client(registering_client(context, request), service, checks, machine)
 
 
 def with_source(context: ApiContext, request: Request, check: Check, service: Service | None) -> Check:
@@ -69,13 +109,13 @@ def with_source(context: ApiContext, request: Request, check: Check, service: Se
 
 
 def adapt_to_client(
-    client: str | None, service: Service, checks: Sequence[Check]
+    client: str | None, service: Service, checks: Sequence[Check], machine: str | None = None
 ) -> tuple[Service, tuple[Check, ...]]:
-    """If the service runs on the client's host, mark it so and point its localhost checks at that host."""
-    if client is None or client != fold_address(service.address):
-        return service, tuple(checks)
-    own = replace(service, extra={**(service.extra or {}), OWN_HOST: True})
-    return own, tuple(aimed_at(check, client) for check in checks)
+    """Point localhost checks at the instance's `machine`, and mark a service that has the client's address."""
+    if client == fold_address(service.address):
+        service = replace(service, extra={**(service.extra or {}), OWN_HOST: True})
+        machine = client
+    return service, tuple(aimed_at(check, machine) if machine else check for check in checks)
 
 
 def hint_at_address(context: ApiContext, request: Request, response: Response, client: str) -> None:

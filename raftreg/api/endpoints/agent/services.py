@@ -24,6 +24,7 @@ from raftreg.api.endpoints.agent.remote_registrations import (
     hint_at_checks,
     hint_at_replaced,
     hint_at_unknown_host,
+    instance_machine,
 )
 from raftreg.api.endpoints.agent.sidecars import (
     register_sidecar,
@@ -38,6 +39,7 @@ from raftreg.api.responses import empty_response, json_bytes, json_response, loc
 from raftreg.api.schema.agent import SERVICE_DEFINITION, service_checks, service_of
 from raftreg.api.schema.decode import decode_body
 from raftreg.api.schema.encode import Json, agent_service_json
+from raftreg.checks.localhost import targets_localhost
 from raftreg.errors import Refused
 from raftreg.formats.durations import parse_duration
 from raftreg.http.large_json import OBJECT
@@ -118,7 +120,14 @@ async def register(context: ApiContext, request: Request) -> Response:
         body["Address"] = client
     sidecar = take_sidecar(context, request, body)
     service, definitions = service_of(body, context.node_name, foreign_instance(context, "", body))
-    service, checks = from_host(context, request, service, service_checks(service, definitions))
+    checks = service_checks(service, definitions)
+    machine = None
+    may_check_localhost = sidecar is not None or any(map(targets_localhost, checks))
+    # A client that may not register must not cause name lookups.
+    if may_check_localhost and context.registry.has_permission("service", "write", service.name):
+        machine = await instance_machine(context, request, service)
+    adapt = partial(from_host, context, request, machine=machine)
+    service, checks = adapt(service, checks)
     refuse_unprobed(context, request, checks)
     if sidecar is not None:
         service = with_declaration(service, has_sidecar=True)
@@ -135,7 +144,7 @@ async def register(context: ApiContext, request: Request) -> Response:
     had_sidecar = place in before and (before[place].extra or {}).get(HAS_SIDECAR)
     if sidecar is not None and not had_sidecar and context.registry.state.mesh_ca.record is not None:
         # Callers must never see the instance without its sidecar, which is registered again below for its alias check.
-        await register_sidecar(context, service, sidecar, partial(from_host, context, request))
+        await register_sidecar(context, service, sidecar, adapt)
     await agent.register(HttpCaller(context, request), command)
     if service.address and service_source(service) == UNKNOWN_HOST:
         await _remove_from_proxies(context, request, service)
@@ -146,7 +155,7 @@ async def register(context: ApiContext, request: Request) -> Response:
     if place in before or replaced:
         await reset_check_timers(context, place, checks)
     if sidecar is not None:
-        await register_sidecar(context, service, sidecar, partial(from_host, context, request))
+        await register_sidecar(context, service, sidecar, adapt)
     else:
         await withdraw_sidecars(context, command, replaced)
     response = empty_response()
