@@ -179,12 +179,19 @@ def _check_removal(status: Status, peer: PeerStatus) -> None:
     if not peer.voter or is_silent(peer, status):
         return
     dead = [other.name for other in status.peers if other.voter and is_silent(other, status)]
-    if dead:
-        raise Refused(
-            409,
-            f"Removing {peer.name} would endanger the quorum, because other voters are down "
-            f"({', '.join(dead)}). Remove or replace {dead[0]} first. To accept the risk, pass `--force`.",
-        )
+    if not dead:
+        return
+    remaining = sum(other.voter for other in status.peers) - 1
+    if remaining - len(dead) > remaining // 2:
+        override = "To accept the risk, pass `--force`."
+    else:
+        # The consensus layer rejects such a configuration in any case, because it could never be committed.
+        override = "Otherwise too few voters would be left to commit the change."
+    raise Refused(
+        409,
+        f"Removing {peer.name} would endanger the quorum, because other voters are down "
+        f"({', '.join(dead)}). Remove or replace {dead[0]} first. {override}",
+    )
 
 
 def _reject_pending_nodes(

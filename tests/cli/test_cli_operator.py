@@ -209,6 +209,8 @@ def test_rejected_replace_adds_no_member(served: Served) -> None:
             assert (1, "") == (refused.exit_code, refused.stdout)
             assert f"raftreg: Removing {old} would endanger the quorum, because {words}." in refused.stderr
     served.cluster.members["c.1"] = heard
+    assert "--force" not in served.run("remove", "b").stderr, "one of two voters is no quorum"
+    served.cluster.members["f.1"] = peer("f")
     assert f"because {words}. To accept the risk, pass `--force`." in served.run("remove", "b").stderr
     assert [] == served.cluster.changes
 
