@@ -10,16 +10,37 @@ from msgspec.structs import replace
 
 from raftreg.duties import moves
 from raftreg.duties.sessions import SessionDuty
-from raftreg.errors import Refused
-from raftreg.model import ACL_META, HTTP_META, HTTPS_META, SERF_HEALTH, SERVER_SERVICE, Check, Node, Service
+from raftreg.model import (
+    ACL_META,
+    HTTP_META,
+    HTTPS_META,
+    MEMBER_ABSENT,
+    SERF_HEALTH,
+    SERVER_SERVICE,
+    Check,
+    Node,
+    Service,
+)
 from raftreg.model.acl import AclMode
+from raftreg.model.instances import fold_address
 from raftreg.registry import EVERYTHING, PeerStatus, Registry, Status
 from raftreg.registry.member_advice import Epoch
+from raftreg.runtime.event_loop import paced
 from raftreg.state import Topic
 from raftreg.state.absence import removable_checks, unmarked_services
 from raftreg.state.catalog import Host
 from raftreg.state.changes import fold
-from raftreg.state.commands import AbsenceSet, CheckUpdate, Command, Deregister, Move, Register, Rehome
+from raftreg.state.commands import (
+    AbsenceSet,
+    CheckUpdate,
+    Command,
+    Deregister,
+    Move,
+    Register,
+    Rehome,
+    SessionDestroy,
+)
+from raftreg.state.member_machine import stays_on_member
 from raftreg.state.outages import outage_of
 from raftreg.state.queries import CheckById, Nothing, ServiceNodes
 from raftreg.versions import CONSUL, MEMBER_GRACE
@@ -40,6 +61,7 @@ class LivenessDuty:
     present   It has the instances that were registered through it. After a loss they move back.
     absent    After `lost_after_s` of silence. What no other member can vouch for turns critical (`state.absence`).
     lost      After the grace period. Its instances and renewed sessions move, then serfHealth turns critical.
+    former    Removed, or left over from a recovery or a restore. It is lost at once, and then leaves the catalog.
 
     Below the feature level MEMBER_GRACE, other nodes may not take over probes, so an absent member is lost at once.
     """
@@ -59,7 +81,6 @@ class LivenessDuty:
         self._sessions = sessions
         self._epoch: Epoch | None = None
         self._began = 0.0  # of the epoch
-        self._members: set[str] = set()  # lowercased names of all known current and past members
         # By member, the instances that still have to move away from it, and back to it.
         self._move_plans: dict[str, moves.Plan] = {}
         self._return_plans: dict[str, moves.Plan] = {}
@@ -80,7 +101,6 @@ class LivenessDuty:
         now = self._registry.clock.now()
         if status.role != "leader":
             self._epoch = None
-            self._members.clear()
             return _IDLE_S
         if (epoch := self._registry.standing.epoch()) != self._epoch:
             # A leader that has just started has not applied its whole Raft log yet.
@@ -90,10 +110,7 @@ class LivenessDuty:
             self._move_plans.clear()
             self._return_plans.clear()
             self._marked_at.clear()
-        if status.members_committed:
-            self._members.update(peer.name.lower() for peer in status.peers)
-            # A previous leader may have died between removing a member and deregistering it.
-            self._members.update(name.lower() for name in status.former)
+            status = self._registry.consensus.status()
         heard = [peer.name for peer in status.peers if self._is_in_contact(peer)]
         silent_since = dict.fromkeys(self._non_members(status.peers), -math.inf)
         for peer in status.peers:
@@ -181,20 +198,17 @@ class LivenessDuty:
             return
         index = catalog.node_index(name)
         is_member = any(fold(peer.name) == fold(name) for peer in status.peers)
-        is_removed = not is_member and fold(name) in self._members
+        if not targets and (self._supports_grace or not is_member):
+            return
         if not self._supports_grace:
             while targets and any(service.address for service in host.listed_services):
                 if not await self._write(Rehome(name, moves.least_loaded(targets))):
                     break
-        elif not targets:
-            return
         else:
-            is_done = await self._move_sessions(
-                name, silent_since if is_member else None, targets, is_removed
-            )
+            is_done = await self._move_sessions(name, silent_since if is_member else None, targets)
             if not (await self._move_away(host, targets) and is_done):
                 return
-        if is_removed and status.members_committed:
+        if not is_member and self._is_former(name):
             log.info("node %s was removed from the cluster: it leaves the catalog", name)
             await self._write(Deregister(name))
         else:
@@ -202,13 +216,16 @@ class LivenessDuty:
             if self._supports_grace:
                 self._instances_moved_at[name] = index
 
-    async def _move_sessions(
-        self, name: str, renewed_since: float | None, targets: Sequence[Host], is_removed: bool
-    ) -> bool:
+    def _is_former(self, name: str) -> bool:
+        """Read the members again, because a node of that name may have been added while its records moved."""
+        status = self._registry.consensus.status()
+        return status.members_committed and all(fold(peer.name) != fold(name) for peer in status.peers)
+
+    async def _move_sessions(self, name: str, renewed_since: float | None, targets: Sequence[Host]) -> bool:
         """Move the sessions that stay. Return whether none was left to move or to expire."""
         if self._sessions is None:
             return True
-        moving, is_expiring = self._sessions.release(name, renewed_since, is_removed=is_removed)
+        moving, is_expiring = self._sessions.release(name, renewed_since, is_removed=renewed_since is None)
         for begin in range(0, len(moving), _SESSIONS_MAX):
             target = targets[begin // _SESSIONS_MAX % len(targets)].node.name
             await self._write(Move(name, target, sessions=tuple(moving[begin : begin + _SESSIONS_MAX])))
@@ -256,6 +273,7 @@ class LivenessDuty:
 # --- Each node's own record: the node, its `consul` service, and serfHealth
 
 _OWN_NODE_POLL_S: Final = 1.0
+_SCANNED_AT_ONCE: Final = 500  # services per event loop iteration
 
 
 class OwnNodeDuty:
@@ -328,6 +346,11 @@ class OwnNodeDuty:
         return state.level >= MEMBER_GRACE and host is not None and any(removable_checks(host, state.level))
 
     async def _register(self) -> None:
+        # A node that has just started does not know yet who had its name before.
+        await self._registry.read(Nothing())
+        host = self._registry.state.catalog.host(self._node.name)
+        if host is not None and host.node.id and host.node.id.lower() != self._node.id.lower():
+            await self._take_over(host)
         command = Register(
             node_name=self._node.name,
             node=self._node,
@@ -335,18 +358,44 @@ class OwnNodeDuty:
             checks=(self._check,),
             keep_status=(SERF_HEALTH,),
         )
-        try:
-            await self._registry.write(command)
-        except Refused as error:
-            host = self._registry.state.catalog.host(self._node.name)
-            # Removing serfHealth ends the sessions of this node, so no other error may cause it.
-            if host is None or host.node.id.lower() == self._node.id.lower():
-                raise
-            # This node is the member of that name, so the record belongs to an earlier incarnation.
-            log.info("taking over the name %s: %s", self._node.name, error)
-            await self._registry.write(Deregister(self._node.name, check_id=SERF_HEALTH))
-            await self._registry.write(command)
+        await self._registry.write(command)
         log.info("registered node %s (%s) at %s", self._node.name, self._node.id, self._node.address)
+
+    async def _take_over(self, previous: Host) -> None:
+        """Prepare the records of a previous member with this node's name, so that this node can register."""
+        state = self._registry.state
+        name = self._node.name
+        log.info("taking over the name %s from the member %s", name, previous.node.id)
+        is_other_machine = fold_address(previous.node.address) != fold_address(self._node.address)
+        # After a recovery or a restore, the catalog has not seen that member fail.
+        looks_alive = outage_of(state.catalog, name) is None
+        if is_other_machine:
+            await self._deregister_local_instances(previous)
+        if is_other_machine or looks_alive:
+            await self._end_sessions_without_ttl()
+        if not looks_alive:
+            return
+        # Only the name of a failed node can be taken. Unlike a removed serfHealth, an absence ends no session.
+        if state.level >= MEMBER_GRACE and SERVER_SERVICE in previous.services:
+            absent = Check(name, MEMBER_ABSENT + SERVER_SERVICE, "Member Status", service_id=SERVER_SERVICE)
+            await self._registry.write(Register(name, checks=(absent,)))
+        else:
+            await self._registry.write(Deregister(name, check_id=SERF_HEALTH))
+
+    async def _deregister_local_instances(self, previous: Host) -> None:
+        """Remove what depends on the previous member's machine, which this node would otherwise vouch for."""
+        async for service in paced(previous.listed_services.copy(), _SCANNED_AT_ONCE):
+            if service.id != SERVER_SERVICE and stays_on_member(previous, service):
+                log.info("deregistering %r, which ran on the machine %s", service.id, previous.node.address)
+                await self._registry.write(
+                    Deregister(self._node.name, service.id, expected_modify_index=service.modify_index)
+                )
+
+    async def _end_sessions_without_ttl(self) -> None:
+        """End the sessions for which the previous member's health was the only sign of life."""
+        for session in list(self._registry.state.sessions.on_node(self._node.name)):
+            if not session.ttl_s and SERF_HEALTH in session.check_ids():
+                await self._registry.write(SessionDestroy(session.id))
 
     def _is_registered(self) -> bool:
         if self._registry.local(CheckById(self._node.name, SERF_HEALTH)).value is None:

@@ -126,7 +126,7 @@ class SessionDuty:
 
         Those with a renewal since that time move, and the rest end. A session with a TTL ends here rather than with
         serfHealth, so that no renewal is acknowledged meanwhile. None means that the node is not a member, which is no
-        sign that its clients failed: a TTL then decides. A session without checks stays, unless the node `is_removed`.
+        sign that its clients failed: a TTL then decides. A session without checks moves only if the node `is_removed`.
         """
         moving = []
         is_expiring = False
@@ -134,8 +134,11 @@ class SessionDuty:
         for session in self._registry.state.sessions.on_node(node):
             if not is_movable(session) or not (is_removed or session.check_ids()):
                 continue
-            renewed_at = self._renewals.get(session.id, -math.inf)
-            if session.ttl_s if renewed_since is None else renewed_at >= renewed_since:
+            if renewed_since is None:
+                is_alive = bool(session.ttl_s) or not session.check_ids()
+            else:
+                is_alive = self._renewals.get(session.id, -math.inf) >= renewed_since
+            if is_alive:
                 moving.append(session.id)
             elif session.ttl_s:
                 is_expiring = True

@@ -19,7 +19,6 @@ class StagedConsensus(LocalConsensus):
 
     peers: tuple[PeerStatus, ...] = ()
     role: Role = "leader"
-    former: frozenset[str] = frozenset()
     members_committed = True
 
     def status(self) -> Status:
@@ -28,7 +27,6 @@ class StagedConsensus(LocalConsensus):
             status,
             role=self.role,
             peers=self.peers or status.peers,
-            former=self.former,
             members_committed=self.members_committed,
         )
 

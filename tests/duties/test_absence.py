@@ -25,6 +25,8 @@ from tests.state.restores import restore_commands
 
 NAMES = ("n1", "n2", "n3")
 GRACE_S = 60
+OLD_ID = "11111111-1111-1111-1111-111111111111"
+NEW_ID = "22222222-1111-1111-1111-111111111111"
 
 
 class Scene(Stage):
@@ -48,12 +50,12 @@ class Scene(Stage):
             for duty in self.duties:
                 await duty.step()
 
-    async def start(self, name, node_id=""):
+    async def start(self, name, node_id="", address=""):
         """Do what a member does after its start."""
         self.silent.pop(name, None)
         self.registry.node_name = name
         await OwnNodeDuty(
-            self.registry, node_id=node_id, address=name, raft_port=1, http_address="a:1"
+            self.registry, node_id=node_id, address=address or name, raft_port=1, http_address="a:1"
         ).step()
         self.registry.node_name = "n1"
 
@@ -277,12 +279,45 @@ async def test_removed_members_sessions_with_a_ttl_move_at_once(scene):
 
 
 @async_test(run)
-async def test_session_of_another_clusters_node_moves_only_if_it_would_end(scene):
-    await scene.start("old", "11111111-1111-1111-1111-111111111111")
+async def test_sessions_outlive_a_node_of_another_cluster(scene):
+    await scene.start("old", OLD_ID)
     await scene.lock("serf", 15, node="old")
     await scene.lock("no checks", 15, checks=(), node="old")
+    await scene.lock("permanent", 0, checks=(), node="old")
     await scene.at(1, steps=3)
-    assert {"serf": "n1", "no checks": "old"} == scene.holders()
+    assert {"serf": "n1", "no checks": "n1", "permanent": "n1"} == scene.holders()
+    assert scene.registry.state.catalog.host("old") is None
+
+
+@async_test(run)
+async def test_recovered_member_keeps_its_instances_and_its_sessions_with_a_ttl(scene):
+    await scene.start("n2", OLD_ID)
+    await scene.add("n2", "local", address="")
+    await scene.lock("ttl", 15)
+    await scene.lock("no TTL", 0)
+    await scene.start("n2", NEW_ID)
+    assert {"ttl": "n2"} == scene.holders()
+    assert {"n2": 1} == scene.passing()
+    assert outage_of(scene.registry.state.catalog, "n2") is None
+
+
+async def _reuse_name(scene, is_noticed):
+    await scene.start("n2", OLD_ID)
+    await scene.add("n2", "no address", address="")
+    await scene.add("n2", "old machine", address="n2")
+    await scene.add("n2", "elsewhere")
+    await scene.lock("ttl", 15)
+    if is_noticed:
+        scene.silent["n2"] = 0
+    await scene.at(2)
+    await scene.start("n2", NEW_ID, address="new-machine")
+    assert ["elsewhere"] == [service.id for _, service, _ in scene.lookup().value]
+    assert {"ttl": "n2"} == scene.holders()
+
+
+@pytest.mark.parametrize("is_noticed", [True, False])
+def test_name_on_another_machine_revives_no_instance_of_the_old_one(is_noticed):
+    run(lambda scene: _reuse_name(scene, is_noticed))
 
 
 @async_test(run)

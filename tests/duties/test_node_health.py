@@ -150,7 +150,7 @@ async def test_services_with_their_own_address_move_to_the_least_loaded_node(sce
 
 
 @async_test(run)
-async def test_restored_nodes_of_another_cluster_count_as_failed(scene: Scene) -> None:
+async def test_restored_nodes_of_another_cluster_leave_the_catalog(scene: Scene) -> None:
     scene.hear(n2=0.0, n3=0.0)
     server = Service("old", SERVER_SERVICE, SERVER_SERVICE, meta={HTTP_META: "10.0.0.8:8500"})
     serf = Check("old", SERF_HEALTH, "Serf Health Status", status="passing", output=ALIVE)
@@ -159,10 +159,8 @@ async def test_restored_nodes_of_another_cluster_count_as_failed(scene: Scene) -
     mine = Service("ext", SERVER_SERVICE, SERVER_SERVICE)
     await scene.register("ext", replace(serf, node="ext"), service=mine)
     await scene.at(0)
-    assert ("critical", "passing") == (
-        scene.check("old", SERF_HEALTH).status,
-        scene.check("ext", SERF_HEALTH).status,
-    )
+    assert scene.registry.state.catalog.host("old") is None
+    assert "passing" == scene.check("ext", SERF_HEALTH).status
     assert "old" not in scene.places("web")
     assert 1 == len(scene.places("web"))
 
@@ -172,7 +170,6 @@ async def test_removed_member_leaves_the_catalog_after_a_leader_change(scene: Sc
     server = Service("n3", SERVER_SERVICE, SERVER_SERVICE, meta={HTTP_META: "10.0.0.3:8500"})
     await scene.register("n3", service=server)
     scene.hear(n2=0.0)
-    scene.consensus.former = frozenset({"n3"})
     scene.consensus.members_committed = False
     await scene.at(0)
     assert ["n3"] == scene.places(SERVER_SERVICE)
