@@ -14,8 +14,10 @@
         ├── ConfigError         a setting is missing, unknown or malformed
         ├── StartDelayed        the cause may pass by itself, such as a full disk: exit code 75
         ├── NewerFormat         a newer release wrote this entry, file or message
+        ├── Halted              the node stays out of its cluster, because it has seen two histories
         └── Damaged             a file is corrupt; names the file, the offset and the remedy
     Fatal (BaseException)       the process must stop now; only the event loop's supervisor may catch it
+    └── Diverged                evidence of two histories; the node records it, and exits with Halted
 
 The split into definite and indefinite failures follows Jepsen's Maelstrom protocol
 (https://github.com/jepsen-io/maelstrom, doc/protocol.md, "Errors").
@@ -131,6 +133,10 @@ class NewerFormat(StartRefused):
     """A newer release wrote this entry, file or message. It must never be skipped; the node needs an upgrade."""
 
 
+class Halted(StartRefused):
+    """The node has evidence of two histories. It keeps its data, and does not serve until an operator has chosen."""
+
+
 class Damaged(StartRefused):
     """A file on disk is corrupt and must not be repaired silently."""
 
@@ -143,6 +149,10 @@ class Damaged(StartRefused):
 
 class Fatal(BaseException):
     """Fail-stop: continuing could break a guarantee, e.g. after a failed fsync or a violated invariant."""
+
+
+class Diverged(Fatal):
+    """This node and others have different histories. The message gives the evidence and the remedy."""
 
 
 def copy_error(error: BaseException) -> BaseException:

@@ -15,7 +15,7 @@ from raftreg.clock import Clock
 from raftreg.consensus import MemberChange, StateMachine, Status, VoterClocks
 from raftreg.consensus import messages as m
 from raftreg.consensus.cluster.cluster_peers import PeerActions
-from raftreg.consensus.cluster.identity import DataDir, is_unused, open_data_dir
+from raftreg.consensus.cluster.identity import DataDir, halted_error, is_unused, open_data_dir
 from raftreg.consensus.cluster.peer_clocks import INTERVAL_S, PeerClocks
 from raftreg.consensus.cluster.peers import Peers
 from raftreg.consensus.environment import Callbacks, Environment, Transport, real_environment
@@ -26,7 +26,8 @@ from raftreg.consensus.network.connection import DialTarget
 from raftreg.consensus.runner.runner import RaftRunner
 from raftreg.consensus.settings import RaftSettings
 from raftreg.consensus.status import known_leader, starting_status, status_of
-from raftreg.errors import Fatal, NewerFormat, NoLeader, NotLeader, Refused, StartRefused
+from raftreg.consensus.storage.disk import SyncFailed
+from raftreg.errors import Diverged, Fatal, NewerFormat, NoLeader, NotLeader, Refused, StartRefused
 from raftreg.versions import ENCRYPTION, Range
 
 __all__ = ["RaftNode", "RaftSettings"]
@@ -90,7 +91,7 @@ class RaftNode:
             PeerActions(self._send, self._reset, self._set_targets, self._work_later, self.clock.now),
             self._adopt,
             self._run_or_exit,
-            self.on_fatal,
+            self._exit,
             self._clocks,
         )
         self.cluster_keys.allows_plaintext = not data_dir.identity.encrypted
@@ -250,7 +251,18 @@ class RaftNode:
         try:
             work()
         except BaseException as error:
-            self.on_fatal(error)
+            self._exit(error)
+
+    def _exit(self, error: BaseException) -> None:
+        """End the process. Evidence of two histories is stored first, so that it outlasts a restart."""
+        if isinstance(error, Diverged):
+            assert self._data_dir is not None
+            try:
+                self._data_dir.halt(str(error))
+            except (StartRefused, SyncFailed) as failure:
+                _log.error("%s: not marked as halted: %s", self._data_dir.path, failure)
+            error = halted_error(self._data_dir.path, str(error))
+        self.on_fatal(error)
 
     def _notify_change(self) -> None:
         for callback in self._callbacks:

@@ -9,8 +9,11 @@ import shutil
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from raftreg.clock import Clock
 from raftreg.consensus import StateMachine
+from raftreg.consensus.cluster.address_book import AddressBook
 from raftreg.consensus.cluster.identity import (
     LOG_DIRECTORY,
     Identity,
@@ -18,9 +21,11 @@ from raftreg.consensus.cluster.identity import (
     read_identity,
     write_identity,
 )
+from raftreg.consensus.cluster.seen_starts import SeenStarts
+from raftreg.consensus.cluster.succession import PREDECESSORS_MAX, running_members
 from raftreg.consensus.core.raft import Raft
 from raftreg.consensus.environment import Callbacks
-from raftreg.consensus.members import APP, CONFIG, NO_OP, Members
+from raftreg.consensus.members import APP, CONFIG, NO_OP, Members, name_of
 from raftreg.consensus.runner.open_log import recover
 from raftreg.consensus.storage.atomic_files import explained
 from raftreg.consensus.storage.directory_swap import PREPARED, PREVIOUS_PREFIX, begin, finish
@@ -50,6 +55,7 @@ class Survivor(FrozenStruct, frozen=True):
     snapshot_index: int
     written_at: float
     outdated: str | None = None  # set if a peer reported a newer process of this member
+    predecessors: tuple[str, ...] = ()  # the clusters that its own cluster has replaced
 
     @property
     def place(self) -> tuple[int, int]:
@@ -159,41 +165,78 @@ class LockedDataDir:
                 snapshot_index=raft.snapshotter.durable_index,
                 written_at=_written_at(self.path),
                 outdated=identity.outdated,
+                predecessors=identity.predecessors,
             )
         finally:
             raft.close()
             asyncio.run(wal.close())
 
-    def make_cluster(self, survivor: Survivor, machine: StateMachine, clock: Clock) -> tuple[Members, Path]:
+    def make_cluster(
+        self, survivor: Survivor, machine: StateMachine, clock: Clock, *, supersedes: bool = True
+    ) -> tuple[Members, Path]:
         """Turn the directory into a new cluster whose only voter is a new member of the same name. Blocks.
 
         `machine` must be as `load` left it. Returns the new member set and the path of the old contents.
+        With `supersedes`, the old members halt when they meet the new cluster.
         """
         disk = self._disk
         prepared = self.path / PREPARED
         if prepared.exists():
             shutil.rmtree(prepared)  # left by an earlier attempt that never committed
-        disk.make_directory(prepared)
-        incarnation = clock.token(16).hex()
-        member_id = f"{survivor.name}.{incarnation}"
-        members = Members.genesis([member_id])
-        snapshot = _first_snapshot(survivor, members, list(machine.freeze()()), machine.level())
-        SnapshotStore(prepared, members.cluster_id, disk).save(snapshot)
-        _write_log(prepared / LOG_DIRECTORY, members.cluster_id, member_id, snapshot, disk)
-        identity = Identity(
-            survivor.name,
-            incarnation,
-            0,
-            members.cluster_id,
-            members.encode(),
-            log_begun=True,
-            recovered=True,
-        )
-        write_identity(prepared, identity, disk)
-        disk.sync_directory(prepared)
-        previous = f"{PREVIOUS_PREFIX}{survivor.cluster_id}-{incarnation[:8]}"
+        members = write_successor(prepared, survivor, machine, clock, disk, supersedes=supersedes)
+        previous = f"{PREVIOUS_PREFIX}{survivor.cluster_id}-{members.cluster_id[:8]}"
         begin(self.path, previous, disk)
         return members, self.path / previous
+
+    def running_majority(self, members: Members) -> list[str]:
+        """Probe the voters' Raft addresses. Return the names of those that run if they are a majority. Blocks."""
+        book = AddressBook({}, SeenStarts(self.path / "peers").addresses)
+        book.hinted(members)
+        addresses = {voter: address for voter in sorted(members.voters) if (address := book.of(voter))}
+        running = asyncio.run(running_members(addresses))
+        return [name_of(voter) for voter in running] if members.majority(running) else []
+
+    def resume(self) -> None:
+        """Let a node that has halted start again. Raises StartRefused if it has not halted."""
+        if self.identity.halted is None:
+            raise StartRefused(f"{self.path}: {self.identity.name} has not halted. Start it as usual.")
+        self.identity = replace(self.identity, halted=None)
+        meta = self.path / "meta"
+        previous = meta.stat()
+        write_identity(self.path, self.identity, self._disk)
+        if os.geteuid() == 0:
+            os.chown(meta, previous.st_uid, previous.st_gid, follow_symlinks=False)
+
+
+def write_successor(
+    path: Path, survivor: Survivor, machine: StateMachine, clock: Clock, disk: Disk, *, supersedes: bool
+) -> Members:
+    """Write the data directory of a new cluster with the survivor's state, and return its member set."""
+    disk.make_directory(path)
+    incarnation = clock.token(16).hex()
+    member_id = f"{survivor.name}.{incarnation}"
+    members = Members.genesis([member_id])
+    snapshot = _first_snapshot(survivor, members, list(machine.freeze()()), machine.level())
+    SnapshotStore(path, members.cluster_id, disk).save(snapshot)
+    _write_log(path / LOG_DIRECTORY, members.cluster_id, member_id, snapshot, disk)
+    identity = Identity(
+        survivor.name,
+        incarnation,
+        starts=0,
+        cluster_id=members.cluster_id,
+        genesis=members.encode(),
+        log_begun=True,
+        recovered=True,
+    )
+    if supersedes:
+        predecessors = (survivor.cluster_id, *survivor.predecessors)
+        identity = replace(identity, predecessors=predecessors[:PREDECESSORS_MAX])
+    else:
+        # With a counted start, the node waits for the old members to find it before it serves (`admission`).
+        identity = replace(identity, spared=survivor.cluster_id, starts=1)
+    write_identity(path, identity, disk)
+    disk.sync_directory(path)
+    return members
 
 
 def _open_raft(path: Path, identity: Identity, machine: StateMachine, clock: Clock) -> tuple[Wal, Raft]:

@@ -77,8 +77,21 @@ class RecoveryDirectory:
         members = self.survivor.members
         return [*sorted(map(name_of, members.voters)), *sorted(map(name_of, members.learners))]
 
-    def make_cluster(self) -> tuple[str, Path]:
-        """Convert the directory to a new single-member cluster. Return its ID and the location of the old files."""
+    def running_majority(self) -> list[str]:
+        """Return the names of the old voters that still run if they are a majority, else nothing. Takes up to 3 s."""
+        return self._data_dir.running_majority(self.survivor.members)
+
+    def resume(self) -> None:
+        """Let a node that has halted start again. Raises StartRefused if it has not halted."""
+        self._data_dir.resume()
+
+    def make_cluster(self, *, supersedes: bool = True) -> tuple[str, Path]:
+        """Convert the directory to a new single-member cluster. Return its ID and the location of the old files.
+
+        With `supersedes`, the old members halt when they meet the new cluster.
+        """
         self._replica.state.index += _INDEX_GAP
-        members, previous = self._data_dir.make_cluster(self.survivor, self._replica, self._clock)
+        members, previous = self._data_dir.make_cluster(
+            self.survivor, self._replica, self._clock, supersedes=supersedes
+        )
         return members.cluster_id, previous

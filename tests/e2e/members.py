@@ -352,8 +352,7 @@ def recover(folder: Path, load_s: float = 1.0) -> Outcome:
         gone["n1"].start()
         for node in gone.values():
             wait_until(f"{node.name} is refused", partial(is_refused, node, ours))
-        refusals = [f"{node.name} (127.0.0.1:{node.raft}) rejected this node" for node in gone.values()]
-        wait_until("both refuse n3", lambda: all(text in left.said() for text in refusals))
+        wait_until("both halt", lambda: all("This node has halted" in node.said() for node in gone.values()))
         traffic.check(fleet)
         assert ["n3"] == fleet.voters()
         for node in gone.values():

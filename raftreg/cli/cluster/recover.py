@@ -38,10 +38,16 @@ _WIDE_COLUMNS = ("Cluster", "Its term", "Snapshot", "Members", "Services", "Sess
     metavar="WORD",
     help="For scripts: the ID of the old cluster, instead of typing it at the prompt.",
 )
+@click.option("--resume", is_flag=True, help="Let a node that has halted start with its data again.")
 @wide
 @output
 def recover(
-    directories: tuple[Path, ...], from_this_node: bool, word: str | None, wide: bool, as_json: bool
+    directories: tuple[Path, ...],
+    from_this_node: bool,
+    word: str | None,
+    wide: bool,
+    as_json: bool,
+    resume: bool = False,
 ) -> None:
     """Inspect the data directories of stopped nodes, and create a new cluster from the first one.
 
@@ -54,6 +60,11 @@ def recover(
     """
     if as_json and from_this_node:
         raise ConfigError("--json only inspects the directories and cannot be used with --from-this-node")
+    if resume:
+        if as_json or from_this_node:
+            raise ConfigError("--resume cannot be used with --json or --from-this-node")
+        _resume(directories)
+        return
     with ExitStack() as stack:
         data_dirs = [stack.enter_context(RecoveryDirectory(path, SystemClock())) for path in directories]
         _show(data_dirs, as_json, wide)
@@ -65,9 +76,33 @@ def recover(
             return
         _check_first_newest(data_dirs)
         _warn(first)
+        is_running = _warn_if_running(first)
         _confirm(first.survivor.cluster_id, word)
-        cluster_id, previous = first.make_cluster()
+        if word is None:
+            # The old members may have been started or stopped while the prompt waited.
+            is_running = _warn_if_running(first)
+        cluster_id, previous = first.make_cluster(supersedes=not is_running)
         _print_next_steps(first, cluster_id, previous)
+
+
+def _resume(directories: tuple[Path, ...]) -> None:
+    for path in directories:
+        with RecoveryDirectory(path, SystemClock()) as directory:
+            directory.resume()
+            click.echo(
+                f"{directory.survivor.name} can start again. It halts again if it meets the other history."
+            )
+
+
+def _warn_if_running(directory: RecoveryDirectory) -> bool:
+    """Return whether a majority of the old voters is running, and say so."""
+    running = directory.running_majority()
+    if running:
+        click.echo(
+            f"\nWarning: A majority of the old voters is still running ({', '.join(running)}), so the old cluster "
+            "may be working.\nThis recovery retires none of its members. To replace that cluster, stop them first."
+        )
+    return bool(running)
 
 
 def _show(data_dirs: list[RecoveryDirectory], as_json: bool, wide: bool) -> None:

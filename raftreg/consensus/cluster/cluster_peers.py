@@ -7,6 +7,7 @@ from typing import Any
 from raftreg import versions
 from raftreg.consensus import PendingNodeStatus
 from raftreg.consensus import messages as m
+from raftreg.consensus.cluster import succession
 from raftreg.consensus.cluster.address_book import AddressBook
 from raftreg.consensus.cluster.admission import Admission, others_in_force
 from raftreg.consensus.cluster.bootstrap import FORGETFUL, pending_node_rejection, refusal, what_to_run
@@ -193,10 +194,16 @@ class ClusterPeers:
         """Return the known addresses of members and pending nodes."""
         return self._address_book.texts(self.known | set(self._connected_peers))
 
+    def is_member_address(self, address: tuple[str, int] | None) -> bool:
+        return address is not None and address in map(self._address_book.of, self.newest.members.all)
+
     # -- accepting peers --
     def judge(self, hello: Hello) -> str | None:
-        """Return the reason to reject a peer, or None to accept it."""
-        why = refusal(self.runner.raft.member.members.cluster_id, self._settings.name, hello)
+        """Return the reason to reject a peer, or None to accept it. Raises Diverged."""
+        identity = self._data_dir.identity
+        succession.check_spared_cluster(identity, self.newest.members, hello)
+        why = succession.predecessor_rejection(identity, hello)
+        why = why or refusal(self.runner.raft.member.members.cluster_id, self._settings.name, hello)
         if why is None and hello.member_id not in self.known:
             why = pending_node_rejection(hello, {*self._connected_peers, self._own_id}, self.known)
         return why or self._level_rejection(hello) or self._lost_state_rejection(hello)
@@ -245,11 +252,17 @@ class ClusterPeers:
         if hello.cluster_id is None:
             self._callbacks.send(member, [m.GENESIS, self._data_dir.identity.genesis])
         else:
+            self._learn_predecessors(hello)
             self._callbacks.send(member, self._members_notice())
             if self._clocks is not None:
                 self._clocks.met(hello)
             self.admission.met(hello)
         self.take_aim()
+
+    def _learn_predecessors(self, hello: Hello) -> None:
+        predecessors = tuple(hello.advertise.get(succession.PREDECESSORS, "").split())
+        if predecessors and not self._data_dir.identity.predecessors:
+            self._data_dir.note_predecessors(predecessors)
 
     def lost(self, member: str) -> None:
         """Remove a peer whose connection ended."""

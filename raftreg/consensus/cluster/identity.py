@@ -36,7 +36,7 @@ from raftreg.consensus.storage.atomic_files import (
 )
 from raftreg.consensus.storage.directory_swap import finish
 from raftreg.consensus.storage.disk import Disk, RealDisk, SyncFailed
-from raftreg.errors import Damaged, StartRefused
+from raftreg.errors import Damaged, Halted, StartRefused
 from raftreg.structs import FrozenStruct, MutableStruct
 
 META_MAGIC = b"RAFTRMET"
@@ -52,6 +52,9 @@ class Identity(FrozenStruct, frozen=True):
     created, so a missing log is damage. `outdated` is the rejection by a peer that proved this directory a stale copy.
     `recovered`: the cluster was created by `raftreg recover` from this directory. `encrypted`: all members support TLS,
     so plaintext is no longer accepted.
+
+    `predecessors` are the IDs of the clusters that `recover` replaced with this one. `spared` is the ID of the old
+    cluster if `recover` found it running (`succession`). `halted` is this node's evidence of two histories.
     """
 
     name: str
@@ -63,6 +66,9 @@ class Identity(FrozenStruct, frozen=True):
     outdated: str | None = None
     recovered: bool = False
     encrypted: bool = False
+    predecessors: tuple[str, ...] = ()
+    spared: str | None = None
+    halted: str | None = None
 
     @property
     def member_id(self) -> str:
@@ -111,6 +117,14 @@ class DataDir(MutableStruct):
         """Mark this directory as a stale copy, so that it never starts again. Blocks."""
         self._save(replace(self.identity, outdated=text))
 
+    def halt(self, reason: str) -> None:
+        """Keep this directory from starting until an operator resumes it. Blocks."""
+        self._save_mark(replace(self.identity, halted=reason))
+
+    def note_predecessors(self, predecessors: tuple[str, ...]) -> None:
+        """Persist the IDs of the clusters that this node's cluster has replaced. Blocks."""
+        self._save_mark(replace(self.identity, predecessors=predecessors))
+
     def note_encrypted(self) -> None:
         """Persist that only TLS is accepted, so that it holds at the next start before the log is replayed. Blocks."""
         self._save(replace(self.identity, encrypted=True))
@@ -139,6 +153,19 @@ class DataDir(MutableStruct):
     def _save(self, identity: Identity) -> None:
         _write_meta(self.path, identity, self._disk)
         self.identity = identity
+
+    def _save_mark(self, identity: Identity) -> None:
+        """Save the identity without counting this start, since the process may not be active yet (`admission`)."""
+        counted_starts = read_identity(self.path, self._disk).starts
+        _write_meta(self.path, replace(identity, starts=counted_starts), self._disk)
+        self.identity = identity
+
+
+def halted_error(path: Path, reason: str) -> Halted:
+    return Halted(
+        f"This node has halted, and keeps its data. {reason} To start it with its data again, first stop the nodes "
+        f"with the other history, and then run `raftreg recover --resume --data-dir {path}`."
+    )
 
 
 def is_unused(path: Path, disk: Disk) -> bool:
@@ -244,6 +271,8 @@ def _read_or_make(path: Path, name: str, clock: Clock, disk: Disk) -> Identity:
         )
     if identity.outdated is not None:
         raise StartRefused(f"{path}: found to be an old copy and not used any more: {identity.outdated}")
+    if identity.halted is not None:
+        raise halted_error(path, identity.halted)
     if identity.log_begun and not has_log:
         raise StartRefused(f"{path / LOG_DIRECTORY}: the log is missing, though the node had one. {REMEDY}.")
     if has_log and identity.cluster_id is None:
@@ -276,17 +305,26 @@ def _decode_meta(path: Path, disk: Disk) -> Identity:
             "outdated": str() | None as outdated,
             **others,
         }:
-            # Older releases do not write these.
-            recovered = others.get("recovered") is True
-            encrypted = others.get("encrypted") is True
             return Identity(
-                name, incarnation, starts, cluster_id, genesis, log_begun, outdated, recovered, encrypted
+                name,
+                incarnation,
+                starts,
+                cluster_id,
+                genesis,
+                log_begun,
+                outdated,
+                # Older releases do not write these.
+                recovered=others.get("recovered") is True,
+                encrypted=others.get("encrypted") is True,
+                predecessors=tuple(others.get("predecessors", ())),
+                spared=others.get("spared"),
+                halted=others.get("halted"),
             )
     raise Damaged(str(path), 0, "unexpected fields", REMEDY)
 
 
 def _write_meta(path: Path, identity: Identity, disk: Disk) -> None:
-    value = {
+    value: dict[str, object] = {
         "name": identity.name,
         "incarnation": identity.incarnation,
         "starts": identity.starts,
@@ -298,4 +336,10 @@ def _write_meta(path: Path, identity: Identity, disk: Disk) -> None:
     }
     if identity.encrypted:
         value["encrypted"] = True
+    if identity.predecessors:
+        value["predecessors"] = identity.predecessors
+    if identity.spared is not None:
+        value["spared"] = identity.spared
+    if identity.halted is not None:
+        value["halted"] = identity.halted
     write_checked(path / "meta", META_MAGIC, META_VERSION, value, disk=disk)

@@ -12,12 +12,14 @@ from raftreg.consensus.cluster.bootstrap import FORGETFUL, NOT_ADMITTED, Bootstr
 from raftreg.consensus.cluster.cluster_peers import LOG_END, REMOVED, ClusterPeers, PeerActions, Work
 from raftreg.consensus.cluster.identity import DataDir
 from raftreg.consensus.cluster.peer_clocks import PeerClocks
+from raftreg.consensus.cluster.succession import HAS_LEADER, PREDECESSORS, SUPERSEDED, retirement
 from raftreg.consensus.cluster.waiting import JoinStatus
 from raftreg.consensus.members import name_of, same_name
 from raftreg.consensus.network.connection import DialTarget
 from raftreg.consensus.network.handshake import TOO_OLD, UNPROVED, Hello
 from raftreg.consensus.runner.runner import RaftRunner
 from raftreg.consensus.settings import RaftSettings
+from raftreg.consensus.status import known_leader
 from raftreg.consensus.storage.disk import SyncFailed
 from raftreg.errors import StartRefused
 
@@ -93,10 +95,17 @@ class Peers:
     def own_hello(self) -> Hello:
         """Return this node's hello, with its current last log index."""
         if self.cluster_peers is not None:
-            self.data_dir.advertise[LOG_END] = str(self.cluster_peers.runner.raft.member.log.last)
-            self.data_dir.advertise.pop(REMOVED, None)
+            raft = self.cluster_peers.runner.raft
+            advertise = self.data_dir.advertise
+            advertise[LOG_END] = str(raft.member.log.last)
+            advertise.pop(REMOVED, None)
             if self.cluster_peers.was_removed:
-                self.data_dir.advertise[REMOVED] = "true"
+                advertise[REMOVED] = "true"
+            advertise.pop(HAS_LEADER, None)
+            if known_leader(raft, self.settings, self._callbacks.now()) is not None:
+                advertise[HAS_LEADER] = "true"
+            if self.data_dir.identity.predecessors:
+                advertise[PREDECESSORS] = " ".join(self.data_dir.identity.predecessors)
         return self.data_dir.hello()
 
     def judge(self, hello: Hello) -> str | None:
@@ -173,10 +182,15 @@ class Peers:
             message = f"{name} rejected this node: {text[len(FORGETFUL) :]}"
             self._mark_unusable(message)
             self._on_fatal(StartRefused(message))
+        elif text.startswith(SUPERSEDED) and self._is_member_address(address):
+            self._on_fatal(retirement(text))
         elif text.removeprefix(UNPROVED).startswith(TOO_OLD):
             self.too_old = f"{name} rejected this node: {text.removeprefix(UNPROVED)[len(TOO_OLD) :]}"
         elif text.startswith(NOT_ADMITTED) and self._is_final(name):
             self._on_fatal(StartRefused(f"{name} rejected this node: {text[len(NOT_ADMITTED) :]}"))
+
+    def _is_member_address(self, address: tuple[str, int] | None) -> bool:
+        return self.cluster_peers is not None and self.cluster_peers.is_member_address(address)
 
     def _is_final(self, name: str) -> bool:
         """Return whether a permanent rejection leaves no peer that might admit this node.
