@@ -5,16 +5,16 @@ register-address = client, the address defaults to the client's, and `localhost`
 hints report these substitutions and likely mistakes.
 """
 
-import asyncio
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
 from raftreg.agent.lookup import is_loopback_alias
+from raftreg.agent.machines import find_machine
 from raftreg.api.callers import (
+    HttpCaller,
     client_address,
-    is_own_address,
     is_remote,
     source_address,
     source_of_connection,
@@ -22,14 +22,13 @@ from raftreg.api.callers import (
 from raftreg.api.context import ApiContext
 from raftreg.api.hints import quoted
 from raftreg.api.schema.catalog import Body
-from raftreg.checks.localhost import aimed_at, is_localhost, targets_localhost
+from raftreg.checks.localhost import aimed_at, targets_localhost
 from raftreg.http.message import Request, Response
 from raftreg.model import OWN_HOST, Check, Service
 from raftreg.model.instances import LOOPBACK, SOURCE, UNKNOWN_HOST, fold_address, service_source
 
 _NANOSECONDS_MAX: Final = 1e-6  # seconds; a shorter duration was a number without a unit
 _DURATIONS: Final = ("Interval", "Timeout", "TTL", "DeregisterCriticalServiceAfter")
-_LOOKUP_S: Final = 1.0  # how long a registration waits for a name server
 _ZONE: Final = "%"  # marks a link-local address, which other machines cannot use
 
 
@@ -56,30 +55,10 @@ def default_address(context: ApiContext, request: Request) -> str | None:
 
 async def instance_machine(context: ApiContext, request: Request, service: Service) -> str | None:
     """Return the host that `localhost` stands for in this request's checks of `service`. None means the member."""
+    if not expects_local_agent(context, request):
+        return None
     client = registering_client(context, request)
-    address = fold_address(service.address).strip("[]")
-    member = context.registry.state.catalog.host(service.node)
-
-    def is_member(host: str) -> bool:
-        if is_localhost(host) or (member is not None and host == fold_address(member.node.address)):
-            return True
-        return service.node == context.node_name and is_own_address(context, request, host)
-
-    if not expects_local_agent(context, request) or not address:
-        return None
-    if is_member(address) or (client is not None and is_member(client)):
-        return None
-    try:
-        async with asyncio.timeout(_LOOKUP_S):
-            resolved = await context.host_resolver.addresses(address)
-    except TimeoutError:
-        return address
-    except OSError:
-        # A name that the node cannot resolve is usually what the sender calls itself.
-        return client or address
-    if client in resolved:
-        return client
-    return None if any(map(is_member, resolved)) else address
+    return await find_machine(HttpCaller(context, request), client, service, context.host_resolver.addresses)
 
 
 def from_host(
