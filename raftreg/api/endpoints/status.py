@@ -12,8 +12,11 @@ from raftreg.clock import with_rests
 from raftreg.errors import NoLeader
 from raftreg.http.message import Request, Response, text_response
 from raftreg.model import HTTP_META, HTTPS_META, SERVER_SERVICE
+from raftreg.model.instances import LOOPBACK, fold_address
+from raftreg.model.probe_targets import is_loopback
 from raftreg.registry import Note, PeerStatus, Status, advice_notes, voter_notes
 from raftreg.registry.member_advice import NOT_CAUGHT_UP
+from raftreg.runtime import gateways
 from raftreg.state.machine import digest_of
 from raftreg.state.queries import NodeServices, ServiceNodes
 from raftreg.versions import CONSUL
@@ -143,11 +146,19 @@ async def get_readyz(context: ApiContext, request: Request) -> Response:
 
 
 async def get_leader(context: ApiContext, request: Request) -> Response:
-    """GET /v1/status/leader: return the Raft address of the leader, or "" if none is known."""
+    """GET /v1/status/leader: return the Raft address of the leader, or "" if none is known.
+
+    A header tells a client behind a proxy on its own host which address it should register.
+    """
     options = parse_options(context, request)
     check_datacenter(context, options.datacenter)
     address = context.registry.consensus.status().leader_address
-    return json_response(address or "", pretty=options.pretty)
+    response = json_response(address or "", pretty=options.pretty)
+    source = fold_address((request.forwarded_for if request.is_proxied else request.peer) or LOOPBACK)
+    is_same_machine = is_loopback(source) or source in gateways.default_gateways()
+    if context.register_address == "client" and not is_same_machine:
+        response.headers["X-Raftreg-Source"] = source
+    return response
 
 
 async def get_peers(context: ApiContext, request: Request) -> Response:

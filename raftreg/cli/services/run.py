@@ -30,6 +30,7 @@ from raftreg.cli.mesh.envoy import listen_address, xds_addresses
 from raftreg.cli.mesh.sidecar import Sidecar, SidecarOptions, running_sidecar
 from raftreg.cli.services.instances import host_problem
 from raftreg.cli.supervisor.process_group import ProcessGroup, exit_code
+from raftreg.client.serving.host_address import SOURCE_HEADER, SOURCE_PATH, choose_address
 from raftreg.clock import SystemClock
 from raftreg.errors import ConfigError, RaftregError
 from raftreg.formats.addresses import LOOPBACK, Address, address_towards, is_here, likely_address
@@ -281,6 +282,11 @@ class Registration:
                     self._state.confirm()
             return self._is_registered
 
+    def fail(self, failure: RaftregError) -> None:
+        """Report a failure that prevents the registration."""
+        with self._lock:
+            self._state.fail(failure)
+
     def end(self) -> bool:
         """Deregister the instance permanently. Return whether it was registered."""
         self._is_over = True
@@ -383,8 +389,14 @@ class InstanceReporter:
         *,
         is_guess: bool,
         sidecar: Sidecar | None = None,
+        loopback: str = "",
     ) -> None:
-        """`check` is the --check value. `is_guess` means that no node name resolved, so the address may be wrong."""
+        """`check` is the --check value. `is_guess` means that no node name resolved, so the address may be wrong.
+
+        `loopback` is the default address if that is loopback. The one that the nodes see may then replace it.
+        """
+        self._loopback = loopback  # "" once the address is chosen
+        self._source: str | None = None
         self._client = client
         self._check = check
         self._address_guessed = is_guess
@@ -403,6 +415,14 @@ class InstanceReporter:
             if self._address_guessed and (found := address_towards(self._client.addresses)):
                 self._address_guessed = False
                 self._registration.instance = replace(self._registration.instance, address=found)
+                probe = self._prober()
+            if self._loopback:
+                try:
+                    self._choose_address()
+                except RaftregError as failure:
+                    self._registration.fail(failure)
+                    pause_s = RETRY_S
+                    continue
                 probe = self._prober()
             seen = probe()
             is_registered = self._registration.report(seen)
@@ -423,6 +443,20 @@ class InstanceReporter:
         if call_with_timeout(LEAVE_S, self._registration.end) is not False:
             threading.Event().wait(drain_s)
 
+    def _choose_address(self) -> None:
+        """Set the instance's address. The choice is final once its port listens."""
+        if self._source is None:
+            self._source = _source_address(self._client)
+        instance = self._registration.instance
+        port = instance.sidecar_port or instance.port
+        choice = asyncio.run(choose_address(instance.id, port, loopback=self._loopback, source=self._source))
+        address = self._source if choice is None else choice.address
+        self._registration.instance = replace(instance, address=address)
+        if choice is not None:
+            self._loopback = ""
+            if choice.warning:
+                say(choice.warning)
+
     def _prober(self) -> Callable[[], LocalProbeResult]:
         """Return a probe of the advertised address, or of loopback if that address is not local (port forwarding)."""
         instance = self._registration.instance
@@ -434,6 +468,20 @@ class InstanceReporter:
             return prober(self._check, Address(LOOPBACK, instance.port))
         probe = prober(self._check, Address(instance.address, instance.port))
         return _LoopbackWarning(instance, probe)
+
+
+def _source_address(client: Client) -> str:
+    """Return the address from which the nodes see this host, or "" if they run on it."""
+    return client.call("GET", SOURCE_PATH, warns=False).headers.get(SOURCE_HEADER.lower(), "")
+
+
+def _own_source_address(client: Client) -> str:
+    """Return that address if it is known and belongs to this machine, so that COMMAND can listen on it."""
+    try:
+        source = _source_address(client)
+    except RaftregError:  # `InstanceReporter` asks again, and reports the failure.
+        return ""
+    return source if source and is_here(source) else ""
 
 
 class _LoopbackWarning:
@@ -468,6 +516,7 @@ def _probe_with_sidecar(sidecar: Sidecar, probe: Callable[[], LocalProbeResult])
 NOT_RUNNABLE: Final = 126  # exit codes as in a shell
 NO_PROGRAM: Final = 127
 _TIMEOUTS: Final = Timeouts(connect_s=1.0, answer_s=3.0, tells=False)
+_SOURCE_TIMEOUT_S: Final = 1.0  # COMMAND must also start while the registry is down.
 _DNS_TIMEOUT_S: Final = 1.0  # DNS resolution timeout
 
 
@@ -577,7 +626,7 @@ def run(
     if not mesh and (listen or inbound or xds):
         raise ConfigError("--listen, --inbound and --xds require --mesh")
     client = client_for(http_addr, _TIMEOUTS)
-    own_address = address or call_with_timeout(_DNS_TIMEOUT_S, partial(address_towards, client.addresses))
+    own_address, loopback = (address, "") if address else _default_address(client_for(http_addr, _TIMEOUTS))
     instance = Instance(
         name=name,
         id=service_id or f"{name}-{socket.gethostname()}-{port}",
@@ -590,13 +639,27 @@ def run(
     warn_about_lists(instance.tags, instance.meta)
     environ = os.environ | instance.environment()
     is_guess = own_address is None
+    reporter = partial(InstanceReporter, client, check=check, is_guess=is_guess, loopback=loopback)
     if not mesh:
-        sys.exit(_run(command, environ, InstanceReporter(client, instance, check, is_guess=is_guess), drain))
+        sys.exit(_run(command, environ, reporter(instance), drain))
     options = SidecarOptions(name, listen, xds, inbound, Address(instance.address, port), is_guess)
     with running_sidecar(client, options) as sidecar:
         instance = replace(instance, sidecar_port=sidecar.inbound_port)
-        keeper = InstanceReporter(client, instance, check, is_guess=is_guess, sidecar=sidecar)
-        sys.exit(_run(command, environ | sidecar.environment(), keeper, drain))
+        sys.exit(_run(command, environ | sidecar.environment(), reporter(instance, sidecar=sidecar), drain))
+
+
+def _default_address(client: Client) -> tuple[str | None, str]:
+    """Return this host's address or None, and the local address of the connection if that is loopback."""
+    local = call_with_timeout(_DNS_TIMEOUT_S, partial(address_towards, client.addresses))
+    if local is None or not Address(local, 0).is_loopback:
+        return local, ""
+    # The request's threads may outlive this call. They inherit the mask, and so leave signals to the main thread.
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    try:
+        source = call_with_timeout(_SOURCE_TIMEOUT_S, partial(_own_source_address, client))
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+    return source or local, local
 
 
 def _run(

@@ -24,10 +24,11 @@ from raftreg.client.process.blocks import run_to_completion
 from raftreg.client.process.shutdown import stopping
 from raftreg.client.records import plain_text
 from raftreg.client.services.discovery import Lookups
+from raftreg.client.serving.host_address import SOURCE_HEADER, SOURCE_PATH, AddressChoice, choose_address
 from raftreg.client.serving.readiness import Readiness, ReadyFunction
 from raftreg.client.supervision import ClusterTracker, WatchState
 from raftreg.errors import Denied, RaftregError, Refused
-from raftreg.formats.addresses import address_towards
+from raftreg.formats.addresses import Address, address_towards, is_here
 
 log = logging.getLogger("raftreg.client")
 
@@ -187,6 +188,8 @@ class RegisteredProgram:
         self._is_leave_called = False
         self._pid = os.getpid()  # of the process that enters the block
         self._address = what.address
+        self._source: str | None = None  # see `_find_source`
+        self._choice: AddressChoice | None = None  # overrides `_address`, except in the ID
         self._maybe_registered = False
         self._is_port_foreign = False
         self._is_binding_checked = False
@@ -385,6 +388,7 @@ class RegisteredProgram:
 
     async def _wait_and_register(self) -> None:
         await self._find_address()
+        await self._find_source()
         await self._until_listening()
         await self._register_listening()
 
@@ -409,9 +413,26 @@ class RegisteredProgram:
                     RegistryRequest("GET", "/v1/status/leader"), self._timeout_s, once=once
                 )
 
+    async def _find_source(self, *, once: bool = False) -> None:
+        """If the default address is loopback, ask from which address the nodes see this host."""
+        is_loopback_default = self._spec.address is None and Address(self._address or "", 0).is_loopback
+        if is_loopback_default and self._source is None:
+            reply = await self._requests.send(RegistryRequest("GET", SOURCE_PATH), self._timeout_s, once=once)
+            self._source = reply.headers.get(SOURCE_HEADER, "")
+
+    async def _choose_address(self) -> None:
+        if self._address and self._source and self._choice is None:
+            spec = self._spec
+            self._choice = await choose_address(
+                spec.service, spec.port, loopback=self._address, source=self._source
+            )
+            if self._choice is not None and self._choice.warning:
+                log.warning("%s", self._choice.warning)
+
     async def _is_listening(self) -> bool:
+        address = self._source if self._source and is_here(self._source) else self._address
         # Loopback comes first, because an address behind NAT may not respond to its own host.
-        for host in dict.fromkeys((_LOOPBACK, self._address or _LOOPBACK)):
+        for host in dict.fromkeys((_LOOPBACK, address or _LOOPBACK)):
             if await ports.accepts_connections(host, self._spec.port):
                 return True
         return False
@@ -430,6 +451,8 @@ class RegisteredProgram:
     async def _register_listening(self, *, once: bool = False) -> None:
         if not self._finished.is_set():
             self._is_port_foreign = self._worker is not None and await self._worker.is_port_foreign()
+            await self._find_source(once=once)
+            await self._choose_address()
             await self._warn_if_unreachable()
             await self._readiness.update()
         if not self._finished.is_set():  # The program may have left meanwhile.
@@ -493,7 +516,7 @@ class RegisteredProgram:
         return {
             "Name": spec.service,
             "ID": self.id,
-            "Address": self._address,
+            "Address": self._address if self._choice is None else self._choice.address,
             "Port": spec.port,
             "Tags": list(spec.tags),
             "Meta": dict(spec.meta),
