@@ -44,6 +44,46 @@ groups:
           summary: One more node failure would lose the quorum.
           command: raftreg members
 
+      - alert: RaftregNodeCutOff
+        expr: raftreg_raft_has_leader == 0 and on(instance) raftreg_caught_up == 1 and on() max(raftreg_raft_is_leader) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.node }} is running, but has no contact with the leader.
+          command: raftreg doctor
+
+      - alert: RaftregTwoClusters
+        expr: count(count by (cluster_id) (raftreg_cluster_member{job="raftreg"})) > 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: The nodes belong to different clusters, so a lock can have two holders.
+          command: raftreg doctor
+
+      - alert: RaftregMembersCannotConnect
+        expr: max by (problem) (raftreg_raft_link_problem{problem!="key-rotation"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Two members cannot connect to each other ({{ $labels.problem }}), so a restart may lose the quorum.
+          command: raftreg doctor
+
+      - alert: RaftregKeyRotationUnfinished
+        expr: max(raftreg_raft_link_problem{problem="key-rotation"}) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: A node has accepted more than one cluster key for an hour.
+          command: raftreg doctor
+
+      - alert: RaftregCertificateExpires
+        expr: raftreg_certificate_expiration_timestamp_seconds - time() < 14 * 86400
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The HTTPS certificate of {{ $labels.node }} expires within 14 days.
+          command: raftreg doctor
+
       - alert: RaftregLeaderChanges
         expr: max(increase(raftreg_raft_leader_changes_total[10m])) > 3
         labels: {severity: warning}

@@ -253,3 +253,56 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, node: n1, datacenter: dc2}
             exp_annotations: {summary: Node n1 has no working link to datacenter dc2., command: raftreg status}
+
+  - name: Every node responds, but they stop being one healthy cluster
+    interval: 1m
+    input_series:
+      - {series: 'raftreg_raft_is_leader{job="raftreg", instance="a", node="n1"}', values: 1x80}
+      - {series: 'raftreg_raft_has_leader{job="raftreg", instance="c", node="n3"}', values: 1x5 0x75}
+      - {series: 'raftreg_caught_up{job="raftreg", instance="c", node="n3"}', values: 1x80}
+      - {series: 'raftreg_cluster_member{job="raftreg", instance="a", node="n1", cluster_id="x"}', values: 1x80}
+      - {series: 'raftreg_cluster_member{job="raftreg", instance="c", node="n3", cluster_id="y"}', values: _x5 1x75}
+      - {series: 'raftreg_raft_link_problem{job="raftreg", instance="a", node="n1", problem="key-mismatch"}', values: 0x5 1x75}
+      - {series: 'raftreg_raft_link_problem{job="raftreg", instance="a", node="n1", problem="key-rotation"}', values: 1x80}
+      - {series: 'raftreg_certificate_expiration_timestamp_seconds{job="raftreg", instance="c", node="n3"}', values: 1210200x80}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: RaftregNodeCutOff, exp_alerts: []}
+      - eval_time: 70m
+        alertname: RaftregNodeCutOff
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftreg, instance: c, node: n3}
+            exp_annotations:
+              summary: Node n3 is running, but has no contact with the leader.
+              command: raftreg doctor
+      - {eval_time: 4m, alertname: RaftregTwoClusters, exp_alerts: []}
+      - eval_time: 70m
+        alertname: RaftregTwoClusters
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: The nodes belong to different clusters, so a lock can have two holders.
+              command: raftreg doctor
+      - {eval_time: 4m, alertname: RaftregMembersCannotConnect, exp_alerts: []}
+      - eval_time: 70m
+        alertname: RaftregMembersCannotConnect
+        exp_alerts:
+          - exp_labels: {severity: warning, problem: key-mismatch}
+            exp_annotations:
+              summary: Two members cannot connect to each other (key-mismatch), so a restart may lose the quorum.
+              command: raftreg doctor
+      - {eval_time: 4m, alertname: RaftregKeyRotationUnfinished, exp_alerts: []}
+      - eval_time: 70m
+        alertname: RaftregKeyRotationUnfinished
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: A node has accepted more than one cluster key for an hour.
+              command: raftreg doctor
+      - {eval_time: 4m, alertname: RaftregCertificateExpires, exp_alerts: []}
+      - eval_time: 70m
+        alertname: RaftregCertificateExpires
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftreg, instance: c, node: n3}
+            exp_annotations:
+              summary: The HTTPS certificate of n3 expires within 14 days.
+              command: raftreg doctor

@@ -26,6 +26,10 @@ paths:
       description: Served from local state, so it works without a leader.
       security: [{token: ["agent:read"]}]
       parameters:
+        - name: links
+          in: query
+          description: Also query the other members, and add notes on their connections and cluster keys.
+          schema: {$ref: "#/components/schemas/Flag"}
         - name: digest
           in: query
           description: Add a hash of the entire state.
@@ -1922,6 +1926,7 @@ components:
         Leader: {type: [string, "null"]}
         CaughtUp: {type: boolean}
         NotMember: {type: [string, "null"], description: Why this node is not a member.}
+        Notes: {type: array, items: {$ref: "#/components/schemas/Note"}, description: As in the status with `links`.}
         CommitIndex: {type: integer, format: int64}
         AppliedIndex: {type: integer, format: int64}
         Settings: {type: object, description: "The node's settings, by name."}

@@ -60,6 +60,27 @@ def add_gauges(metrics: Metrics, registry: Registry, duties: Duties) -> None:
         lambda: duties.holds.current() is not None,
     )
     _add_availability(metrics, registry)
+    _add_cluster_checks(metrics, registry)
+
+
+def _add_cluster_checks(metrics: Metrics, registry: Registry) -> None:
+    """Add the metrics that show whether the nodes are one cluster, and can all connect to each other."""
+    problems = dict.fromkeys(("no-link", "key-mismatch", "key-rotation"), 0.0)
+
+    async def check_links() -> None:
+        if registry.membership.links is not None:
+            found = {note.id for note in await registry.membership.links.notes()}
+            problems.update({problem: float(problem in found) for problem in problems})
+
+    def cluster() -> dict[str, float]:
+        cluster_id = registry.consensus.status().cluster_id
+        return {cluster_id: 1} if cluster_id else {}
+
+    metrics.before_scrape.append(check_links)
+    metrics.add_gauges(
+        "raft_link_problem", "1 if any members have this problem, else 0.", "problem", lambda: problems
+    )
+    metrics.add_gauges("cluster_member", "1 for the cluster of this node's data.", "cluster_id", cluster)
 
 
 def _add_availability(metrics: Metrics, registry: Registry) -> None:

@@ -111,6 +111,9 @@ class Note(FrozenStruct, frozen=True):
     text: str
     values: Mapping[str, object] = {}
 
+    def json(self) -> dict[str, object]:
+        return {"ID": self.id, "Text": self.text, "Values": self.values}
+
 
 def warnings_about(voters: int) -> list[str]:
     """Return warnings about the number of voters. There are none for an odd number of at least three."""
@@ -206,12 +209,15 @@ def advice_notes(status: Status) -> list[Note]:
         back = {pending_node.name.lower() for pending_node in status.strangers}
         for peer in status.peers:
             if peer.voter and is_silent(peer, status) and peer.name.lower() not in back:
-                text = (
-                    f"{peer.name} is down. Restart it, or start a new node and run `raftreg operator raft "
-                    f"replace {peer.name} NEW`."
-                )
-                notes.append(Note("failed", text, {"Name": peer.name}))
+                notes.append(down_note(peer.name))
     return notes
+
+
+def down_note(name: str) -> Note:
+    text = (
+        f"{name} is down. Restart it, or start a new node and run `raftreg operator raft replace {name} NEW`."
+    )
+    return Note("failed", text, {"Name": name})
 
 
 def is_back(status: Status, stranger: PendingNodeStatus) -> bool:

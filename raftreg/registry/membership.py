@@ -12,6 +12,7 @@ from raftreg.consensus.members import name_of
 from raftreg.errors import NotLeader, Refused
 from raftreg.registry.leader_rpc import LeaderRpc
 from raftreg.registry.member_advice import non_member_reason, warnings_on
+from raftreg.registry.member_links import MemberLinks
 from raftreg.registry.member_selection import (
     MemberChangeRequest,
     NoPendingNode,
@@ -62,6 +63,7 @@ class Membership:
         self._call_timeout_s = min(_CALL_TIMEOUT_S, timeout_s / 2)
         self._leader_rpc = messenger
         self.called: set[str] = set()  # IDs of the nodes that an operator added while this node was leader
+        self.links: MemberLinks | None = None  # None on an in-memory node
         for kind, handler in (
             (_RESOLVE, self._on_resolve),
             (_CHANGE, self._on_change),

@@ -1,15 +1,17 @@
 """The checks of `raftreg doctor`: pure functions that turn the nodes' diagnostics into findings with fixes."""
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping
 from statistics import median
-from typing import Any, Final, Literal
+from typing import Any, Final
 
 from raftreg.formats.durations import format_duration
 from raftreg.runtime import SYNC_SERVICE
+from raftreg.runtime.cluster_findings import NOTE_FINDINGS, cluster_findings, cut_off_members
+from raftreg.runtime.node_reports import Finding, Level, NodeReport, Reports
 
-Level = Literal["note", "warning", "error"]
+__all__ = ["CHECKED", "CHECKS", "Finding", "Level", "NodeReport", "Reports", "examine"]
+
 _LAG_MAX: Final = 1000  # log entries
 _SKEW_S_MAX: Final = 0.5
 _SYNC_S_MAX: Final = 0.05
@@ -24,56 +26,15 @@ _RESOLVING_S_MAX: Final = 1.0
 _SHED_RECENT_S: Final = 600.0
 
 
-@dataclass(frozen=True, slots=True)
-class Finding:
-    """A diagnosed problem. `node` is "" if it concerns the whole cluster."""
-
-    id: str
-    level: Level
-    node: str
-    what: str
-    why: str
-    fix: str
-
-    def json(self) -> dict[str, str]:
-        return {
-            "ID": self.id,
-            "Level": self.level,
-            "Node": self.node,
-            "What": self.what,
-            "Why": self.why,
-            "Fix": self.fix,
-        }
-
-
-@dataclass(frozen=True, slots=True)
-class NodeReport:
-    """One member's diagnostics. If it did not respond, `facts` is None and `error` has the reason.
-
-    `offset_s` is how far its clock is ahead of the local one, with an uncertainty of `doubt_s`. `advice` is what the
-    queried node says about a member that is back with an empty data directory, and so cannot verify tokens.
-    """
-
-    name: str
-    voter: bool = True
-    facts: Mapping[str, Any] | None = None
-    offset_s: float = 0.0
-    doubt_s: float = 0.0
-    error: str = ""
-    advice: str = ""
-
-
-Reports = Sequence[NodeReport]
-
-
 def _facts_by_node(reports: Reports) -> Iterator[tuple[str, Mapping[str, Any]]]:
     return ((report.name, report.facts) for report in reports if report.facts is not None)
 
 
 def _unreachable(reports: Reports) -> Iterator[Finding]:
     has_leader = any(facts["Leader"] for _, facts in _facts_by_node(reports))
+    cut_off = list(cut_off_members(reports))
     for report in reports:
-        if report.facts is None and not report.advice:
+        if report.facts is None and not (report.advice or report.other_cluster or report in cut_off):
             fix = "restart it, or allow connections from this machine to its HTTP port"
             if has_leader:
                 fix += f"; if it is lost, start a new node and run `raftreg operator raft replace {report.name} NEW`"
@@ -592,11 +553,12 @@ CHECKS: Final[Mapping[str, Callable[[Reports], Iterator[Finding]]]] = {
 }
 
 
-CHECKED: Final = (*CHECKS, "ghosts")
+CHECKED: Final = (*NOTE_FINDINGS, *CHECKS, "ghosts")
 
 
 def examine(reports: Reports, ghosts_after_s: float) -> list[Finding]:
     """Return all findings, most severe first. Checks critical for over `ghosts_after_s` are reported as `ghosts`."""
-    found = [finding for check in CHECKS.values() for finding in check(reports)]
+    found = list(cluster_findings(reports))
+    found += [finding for check in CHECKS.values() for finding in check(reports)]
     found += _long_critical(reports, ghosts_after_s)
     return sorted(found, key=lambda finding: ("error", "warning", "note").index(finding.level))

@@ -31,6 +31,7 @@ from raftreg.model import node_id_of
 from raftreg.model.acl import AclMode
 from raftreg.registry import Registry, Replica
 from raftreg.registry.compaction import Compaction
+from raftreg.registry.member_links import MemberLinks
 from raftreg.runtime import logs
 from raftreg.runtime.audit_log import AuditFile, wait_for_restart
 from raftreg.runtime.free_heap import keep_releasing_free_heap
@@ -51,6 +52,7 @@ from raftreg.state import State
 from raftreg.tracing import Traces
 
 if TYPE_CHECKING:
+    from raftreg.consensus.node import RaftNode
     from raftreg.tls.server import ServedCertificate
 
 log = logging.getLogger(__name__)
@@ -245,6 +247,9 @@ class Server:
             read_timeout_s=config.read_timeout_s,
             tracer=self._traces.tracer,
         )
+        if config.data_dir is not None:
+            keys = cast("RaftNode", consensus).cluster_keys
+            registry.membership.links = MemberLinks(consensus, lambda: keys.accepted)
         clock = registry.clock  # cluster time, for all that follows
         access = _make_access(config, registry, clock)
         audit = await self._start_audit(metrics)

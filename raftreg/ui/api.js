@@ -162,7 +162,7 @@ export const bytesOf = (base64) => Uint8Array.from(atob(base64 ?? ""), (characte
 
 // Cluster.
 
-export const status = () => request("/v1/raftreg/status");
+export const status = () => request("/v1/raftreg/status?links");
 export const datacenters = () => request("/v1/raftreg/datacenters?stale");
 export const datacenterNames = () => request("/v1/catalog/datacenters", { isLocal: true, secret: "" });
 

@@ -14,6 +14,7 @@ from raftreg.cli.cluster.doctor import _fetch_report
 from raftreg.cli.cluster.overview import _peer_row
 from raftreg.cli.root import raftreg
 from raftreg.formats.addresses import HttpsAddress
+from raftreg.runtime.cluster_findings import cluster_notes
 from raftreg.runtime.findings import CHECKED, NodeReport, examine
 from tests.e2e.cluster import Cluster, wait_until
 
@@ -47,7 +48,26 @@ def planted(**facts: object) -> list[NodeReport]:
     return [*HEALTHY[:2], replace(HEALTHY[2], facts=FACTS | facts)]
 
 
+def noted(note_id: str, text: str = "Something is wrong. Fix it.") -> list[NodeReport]:
+    """Return the report of a node with this note, which is all that the web UI has."""
+    return [
+        NodeReport("n3", facts=FACTS | {"Notes": [{"ID": note_id, "Text": text, "Values": {"Name": "n2"}}]})
+    ]
+
+
 FAULTS = {
+    "two-clusters": ("error", [*HEALTHY[:2], NodeReport("n3", other_cluster="b")]),
+    "cut-off": ("error", planted(Leader=None)),
+    "failed": ("error", noted("failed")),
+    "back-empty": ("error", noted("back-empty")),
+    "too-old": ("error", [*HEALTHY[:2], *noted("too-old")]),
+    "key-mismatch": ("error", noted("key-mismatch")),
+    "no-link": ("warning", noted("no-link")),
+    "key-rotation": ("warning", noted("key-rotation")),
+    "certificate": ("warning", [*HEALTHY[:2], *noted("certificate", "it expires in 1 day: renew it")]),
+    "second-process": ("warning", noted("second-process")),
+    "waits": ("note", noted("waits")),
+    "level-held": ("note", noted("level-held")),
     "node-unreachable": ("error", [*HEALTHY[:2], NodeReport("n3", error="no answer")]),
     "no-leader": ("error", [replace(one, facts=FACTS | {"Leader": None}) for one in HEALTHY]),
     "not-member": (
@@ -123,6 +143,17 @@ def test_each_fault_is_found_alone_and_with_a_remedy(fault: str) -> None:
     assert (fault, level) == (finding.id, finding.level)
     assert finding.node in ("", "n3")
     assert all((finding.what, finding.why, finding.fix))
+
+
+def test_a_cut_off_member_that_cannot_verify_the_token_is_not_called_unreachable():
+    reports = [*noted("failed"), HEALTHY[0], NodeReport("n2", error="No cluster leader", is_running=True)]
+    assert ["cut-off"] == [finding.id for finding in examine(reports, DAY_S)]
+
+
+def test_a_cut_off_member_does_not_advise_a_recovery():
+    (own,) = noted("no-majority")
+    reports = [replace(own, facts=own.facts | {"Leader": None}), *HEALTHY[:2]]
+    assert ["cut-off"] == [note.id for note in cluster_notes(reports)]
 
 
 GHOST = FACTS["Critical"][0] | {"Since": 0}
@@ -211,3 +242,56 @@ def test_https_token_is_never_sent_to_a_plain_http_port():
 def test_a_disk_with_few_inodes_is_reported():
     (finding,) = examine(planted(InodesFree=3, DiskUsage=10.0), 3600.0)
     assert ("error", True) == (finding.json()["Level"], "3 inodes left" in str(finding.json()))
+
+
+def _run(*words, at):
+    return CliRunner().invoke(
+        raftreg, [*words, "--http-addr", ",".join(f"127.0.0.1:{node.http}" for node in at)]
+    )
+
+
+def test_a_node_that_missed_a_key_rotation_is_reported_everywhere(tmp_path):
+    for name in ("old", "new"):
+        assert 0 == CliRunner().invoke(raftreg, ["keygen", str(tmp_path / name)]).exit_code
+
+    def use_keys(node, *names):
+        (tmp_path / node.name).write_text("".join((tmp_path / name).read_text() for name in names))
+        assert 200 == node.put("/v1/agent/reload").status
+
+    def shows(text, *words, at):
+        wait_until(text, lambda: text in _run(*words, at=[at]).output)
+
+    with Cluster(tmp_path / "nodes", timing="wan") as cluster:
+        n1, n2, n3 = cluster.nodes.values()
+        for node in (n1, n2, n3):
+            node.arguments += ["--cluster-key-file", str(shutil.copy(tmp_path / "old", tmp_path / node.name))]
+        cluster.start()
+        use_keys(n1, "old", "new")
+        use_keys(n2, "old", "new")
+        shows("More than one cluster key is accepted by n1, n2", "doctor", at=n3)
+        use_keys(n1, "new", "old")
+        problem = "n1 and n3 could not reconnect"
+        shows(problem, "doctor", at=n2)
+        shows(problem, "status", at=n2)
+        shows(f"n2 must not stop now: {problem}", "ready", "--to-stop", at=n2)
+        shows("n3 may stop", "ready", "--to-stop", at=n3)
+        wait_until(
+            "the finding of the web UI",
+            lambda: problem in str(n2.get("/v1/raftreg/doctor?findings").json()["Findings"]),
+        )
+        wait_until("the metric", lambda: 'problem="key-mismatch"} 1' in n2.get("/metrics").text)
+        n1.kill()
+        n1.start()
+        shows("n1 and n3 have no connection", "status", at=n2)
+        use_keys(n3, "old", "new")
+        shows("n2 may stop", "ready", "--to-stop", at=n2)
+
+
+def test_addresses_of_two_clusters_are_reported_although_one_rejects_the_token(tmp_path):
+    with Cluster(tmp_path / "a", 1) as first, Cluster(tmp_path / "b", 1, acl="deny") as second:
+        first.start()
+        second.start()
+        for command, exit_code in (("doctor", 4), ("status", 1)):
+            result = _run(command, at=[first["n1"], second["n1"]])
+            assert f"{second['n1'].http} belongs to another cluster" in result.stdout
+            assert exit_code == result.exit_code

@@ -211,7 +211,12 @@ def test_both_languages_have_the_same_message_keys(modules):
 
 
 def test_node_advice_is_translated(modules):
-    names = ("registry/member_advice.py", "api/endpoints/status.py", "duties/feature_levels.py")
+    names = (
+        "registry/member_advice.py",
+        "registry/member_links.py",
+        "api/endpoints/status.py",
+        "duties/feature_levels.py",
+    )
     given = [_PACKAGE / name for name in names]
     ids = {note for path in given for note in re.findall(r'\bNote\(\s*"([a-z-]+)"', path.read_text("utf-8"))}
     assert len(ids) > 10

@@ -30,30 +30,10 @@ async def get_cluster_status(context: ApiContext, request: Request) -> Response:
     """Return the role, term, Raft indexes, state index and peers. `?digest` adds a hash of the entire state."""
     registry = context.registry
     is_ready = await _is_ready(context)
+    advice, warnings = await node_notes(context, checks_links="links" in request.query)
     view = registry.consensus.status()
     addresses = http_addresses(context)
     certificate = context.certificate
-    advice = advice_notes(view)
-    if not registry.standing.has_caught_up:
-        # The feature level is that of the last snapshot, so it may be lower than the cluster's.
-        advice = [note for note in advice if note.id != "level"]
-        if not any(note.id == "outside" for note in advice):
-            advice.append(
-                Note(
-                    "not-caught-up",
-                    f"{NOT_CAUGHT_UP}. It rejects all reads, also with `?stale`. If this lasts, restart the "
-                    "voters that are down.",
-                )
-            )
-    warnings = [
-        *voter_notes(view),
-        *(Note("open", text) for text in context.exposure),
-        *(Note("certificate", text) for text in context.endings),
-    ]
-    if (hold := context.removal_hold) is not None:
-        warnings.append(Note("removals-held", hold.text, hold.json()))
-    if context.level_hold is not None and (held := context.level_hold.note()) is not None:
-        advice.append(held)
     document: dict[str, object] = {
         "Node": context.node_name,
         "NodeID": context.node_id,
@@ -81,12 +61,42 @@ async def get_cluster_status(context: ApiContext, request: Request) -> Response:
         "Strangers": pending_nodes_json(context, view),
         "Advice": [note.text for note in advice],
         "Warnings": [note.text for note in warnings],
-        "Notes": [{"ID": note.id, "Text": note.text, "Values": note.values} for note in (*advice, *warnings)],
+        "Notes": [note.json() for note in (*advice, *warnings)],
     }
     if "digest" in request.query:
         encode = registry.state.freeze()
         document["StateDigest"] = await asyncio.to_thread(lambda: digest_of(with_rests(encode())))
     return json_response(document, pretty="pretty" in request.query)
+
+
+async def node_notes(context: ApiContext, *, checks_links: bool) -> tuple[list[Note], list[Note]]:
+    """Return this node's advice and its warnings. `checks_links` queries the other members too."""
+    registry = context.registry
+    view = registry.consensus.status()
+    advice = advice_notes(view)
+    if not registry.standing.has_caught_up:
+        # The feature level is that of the last snapshot, so it may be lower than the cluster's.
+        advice = [note for note in advice if note.id != "level"]
+        if not any(note.id == "outside" for note in advice):
+            advice.append(
+                Note(
+                    "not-caught-up",
+                    f"{NOT_CAUGHT_UP}. It rejects all reads, also with `?stale`. If this lasts, restart the "
+                    "voters that are down.",
+                )
+            )
+    warnings = [
+        *voter_notes(view),
+        *(Note("open", text) for text in context.exposure),
+        *(Note("certificate", text) for text in context.endings),
+    ]
+    if (hold := context.removal_hold) is not None:
+        warnings.append(Note("removals-held", hold.text, hold.json()))
+    if context.level_hold is not None and (held := context.level_hold.note()) is not None:
+        advice.append(held)
+    if checks_links and registry.membership.links is not None:
+        advice += [note for note in await registry.membership.links.notes() if note not in advice]
+    return advice, warnings
 
 
 def _peer_json(peer: PeerStatus, view: Status, addresses: dict[str, _Addresses]) -> dict[str, object]:

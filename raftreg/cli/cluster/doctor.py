@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import click
 
+from raftreg.cli.cluster.cluster_ids import fetch_cluster_ids, probe_client, with_cluster_ids
 from raftreg.cli.common import output as table
 from raftreg.cli.common.environment import client_for
 from raftreg.cli.common.options import http_address, output, seconds
@@ -14,7 +15,8 @@ from raftreg.cli.common.transport import Client, CommandFailed
 from raftreg.client.environment import parse_node
 from raftreg.clock import SystemClock
 from raftreg.formats.addresses import HttpsAddress
-from raftreg.runtime.findings import CHECKED, Finding, NodeReport, examine
+from raftreg.runtime.findings import CHECKED, examine
+from raftreg.runtime.node_reports import Finding, NodeReport
 
 _EXIT_CODES: Final = {"error": 4, "warning": 3}
 
@@ -45,8 +47,11 @@ def doctor(context: click.Context, as_json: bool, http_addr: str | None, ghosts_
     peers = own["Peers"]
     if own["Node"] not in {peer["Name"] for peer in peers}:
         peers = [*peers, {"Name": own["Node"], "Voter": not peers}]
+    peers.sort(key=lambda peer: peer["Name"] != own["Node"])
     with ThreadPoolExecutor() as pool:
+        cluster_ids = pool.submit(fetch_cluster_ids, probe_client(http_addr), client.address, own)
         reports = list(pool.map(lambda peer: _fetch_report(client, own["Node"], peer), peers))
+    reports = with_cluster_ids(reports, cluster_ids.result(), own.get("ClusterID", ""))
     findings = examine([_with_advice(report, own.get("Notes", ())) for report in reports], ghosts_after)
     if as_json:
         table.show_json({"Findings": [finding.json() for finding in findings], "Checked": list(CHECKED)})

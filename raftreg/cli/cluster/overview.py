@@ -13,6 +13,7 @@ from typing import Any
 
 import click
 
+from raftreg.cli.cluster.cluster_ids import fetch_cluster_ids, probe_client, with_cluster_ids
 from raftreg.cli.common import output as table
 from raftreg.cli.common.environment import client_for
 from raftreg.cli.common.options import http_address, output
@@ -20,6 +21,8 @@ from raftreg.cli.common.transport import Client, CommandFailed
 from raftreg.client.environment import parse_node
 from raftreg.errors import RaftregError
 from raftreg.formats.addresses import Address, HttpsAddress
+from raftreg.runtime.cluster_findings import cluster_notes
+from raftreg.runtime.node_reports import NodeReport
 
 _MEMBER_STATES = {1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 
@@ -71,8 +74,8 @@ def status(as_json: bool, http_addr: str | None) -> None:
     """Show the Raft role, term, indexes, lag and health of each node.
 
     Lag is the number of committed log entries that a node has not applied yet. Exits with 1 if there is no leader,
-    or if one more failure would lose the quorum. Links to other datacenters are listed too, but do not affect the
-    exit status.
+    if one more failure would lose the quorum, or if the nodes belong to different clusters. Links to other
+    datacenters are listed too, but do not affect the exit status.
 
     \b
       raftreg status
@@ -80,16 +83,20 @@ def status(as_json: bool, http_addr: str | None) -> None:
       raftreg status --json
     """
     client = client_for(http_addr)
-    own = client.get("/v1/raftreg/status").table("Node", "Peers")
+    own = client.get("/v1/raftreg/status", {"links": True}).table("Node", "Peers")
     with ThreadPoolExecutor() as pool:  # Query in parallel, so that the timeouts of failed hosts overlap.
+        cluster_ids = pool.submit(fetch_cluster_ids, probe_client(http_addr), client.address, own)
         rows = list(pool.map(lambda peer: _fetch_row(peer, own, client), own["Peers"]))
+    reports = with_cluster_ids(_reports(own, rows), cluster_ids.result(), own.get("ClusterID", ""))
+    foreign = [report.name for report in reports if report.other_cluster]
+    rows = [replace(row, view=None, state="other cluster") if row.name in foreign else row for row in rows]
     committed = max((row.view["CommitIndex"] for row in rows if row.view is not None), default=0)
     nodes = [_node(row, committed) for row in rows]
     waiting = [
         {"Name": node["Name"], "Role": "stranger", "State": "waiting"} for node in own.get("Strangers", ())
     ]
     node_rows = [{name: node.get(name) for name in _COLUMNS.values()} for node in (*nodes, *waiting)]
-    notes = _notes(own, rows)
+    notes = [str(note) for note in cluster_notes(reports)]
     # 403: the token lacks operator:read. 404: an older release. 500: no leader to authorize the request.
     response = client.call("GET", "/v1/raftreg/datacenters", {"stale": True}, accept=(200, 403, 404, 500))
     links = response.rows() if response.status == 200 else []
@@ -101,31 +108,14 @@ def status(as_json: bool, http_addr: str | None) -> None:
     else:
         _print(own, node_rows, notes)
         _print_links(links)
+    if foreign:
+        raise CommandFailed(f"these nodes belong to another cluster than {own['Node']}: {', '.join(foreign)}")
     _check_quorum(own, rows)
 
 
-def _notes(own: dict[str, Any], rows: list[_Row]) -> list[str]:
-    """Return the queried node's advice and warnings, and the advice that only another node can give."""
-    # Only a node itself knows that its release is too old.
-    too_old = {row.name: row.view["TooOld"] for row in rows if row.view and row.view.get("TooOld")}
-    upgrades = [f"{name}: {text}" for name, text in too_old.items() if name != own["Node"]]
-    # Only the leader advises on a member that is down.
-    leader = next((row.view for row in rows if row.view and row.name == own["Leader"]), {})
-    down = {
-        note["Values"]["Name"]: note["Text"] for note in leader.get("Notes", ()) if note["ID"] == "failed"
-    }
-    # A node that is too old looks down to the leader, but a restart or a replacement would not help.
-    misleading = {text for name, text in down.items() if name in too_old}
-    # Each node knows only its own certificate.
-    certificates = [
-        f"{row.name}: {note['Text']}"
-        for row in rows
-        if row.view and row.name != own["Node"]
-        for note in row.view.get("Notes", ())
-        if note["ID"] == "certificate"
-    ]
-    notes = [*own.get("Advice", ()), *upgrades, *down.values(), *own.get("Warnings", ()), *certificates]
-    return [note for note in dict.fromkeys(notes) if note not in misleading]
+def _reports(own: dict[str, Any], rows: list[_Row]) -> list[NodeReport]:
+    others = [NodeReport(row.name, row.voter, row.view) for row in rows if row.name != own["Node"]]
+    return [NodeReport(own["Node"], facts=own), *others]
 
 
 def _print(own: dict[str, Any], nodes: list[dict[str, Any]], notes: list[str]) -> None:

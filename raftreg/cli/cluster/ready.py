@@ -84,7 +84,7 @@ def _check_ready(client: Client) -> str:
 
 def _check_stop(client: Client) -> str:
     """Return the reason why the node may stop. Raises CommandFailed if it would leave too few healthy voters."""
-    own = client.get("/v1/raftreg/status").table("Node", "NodeID", "Role", "Removed")
+    own = client.get("/v1/raftreg/status", {"links": True}).table("Node", "NodeID", "Role", "Removed")
     if own["Removed"] or own["Role"] == "starting":
         return f"{own['Node']} may stop: it is not a cluster member"
     # The status is 429 if any server is unhealthy.
@@ -101,4 +101,20 @@ def _check_stop(client: Client) -> str:
             f"{own['Node']} must not stop now: {healthy} of {len(voters)} voters would be left, and {needed} are needed"
             + (f"; {unhealthy} failed or is still catching up" if unhealthy else "")
         )
+    _check_links(own, {server["Name"] for server in others if server["Healthy"]}, needed)
     return f"{own['Node']} may stop: {healthy} of {len(voters)} voters are left"
+
+
+def _check_links(own: dict[str, Any], remaining: set[str], needed: int) -> None:
+    """Raise CommandFailed unless one of the remaining voters can connect to enough of them to be their leader."""
+    faults = [
+        note
+        for note in own.get("Notes", ())
+        if note["ID"] in ("no-link", "key-mismatch") and remaining.issuperset(note["Values"]["Names"])
+    ]
+    broken_pairs = [set(note["Values"]["Names"]) for note in faults]
+    for candidate in remaining:
+        votes = sum({candidate, voter} not in broken_pairs for voter in remaining)
+        if votes >= needed:
+            return
+    raise CommandFailed(f"{own['Node']} must not stop now: {faults[0]['Text']}")

@@ -21,6 +21,9 @@ export default {
     `没有领导者：${Voters} 个投票成员中 ${names(Names)} 发生故障，而至少需要 ${Needed} 个。请重新启动它们。只有确定它们无法恢复时，才运行 raftreg recover --data-dir DIR`,
   "majority-empty": ({ Names }) =>
     `${names(Names)} 已恢复，但数据目录是空的：请找到原来磁盘上的数据并用它启动，否则在仍有数据的节点上运行 raftreg recover --data-dir DIR`,
+  "no-link": ({ Names }) => `${names(Names)} 之间没有连接。请检查它们 Raft 端口之间的网络以及集群密钥`,
+  "key-mismatch": ({ Names }) => `${names(Names)} 的集群密钥不匹配，断开后将无法重新连接。重启任何节点之前，请把新旧两个密钥都写入每个节点的密钥文件`,
+  "key-rotation": ({ Names }) => `${names(Names)} 接受多个集群密钥。请完成密钥轮换，每一步都要在所有节点上完成后再进行下一步`,
   open: () => "其他机器可以访问此节点的 HTTP 端口，并能读取和修改一切。请用防火墙或代理限制访问",
   "removals-held": ({ Silent, Instances }) => `${Instances} 个实例中有 ${Silent} 个失联：已暂停自动注销`,
   certificate: () => "HTTPS 的证书需要处理，详情见命令 raftreg status",

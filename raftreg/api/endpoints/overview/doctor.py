@@ -12,6 +12,7 @@ from typing import Final
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.datacenters import links_json
 from raftreg.api.endpoints.mesh.ca import is_open_to_anyone
+from raftreg.api.endpoints.status import node_notes
 from raftreg.api.responses import json_response
 from raftreg.api.space_usage import largest_consumers
 from raftreg.errors import NoLeader
@@ -49,6 +50,7 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
     # The measurements of the host are valid at any node, but an incomplete state would give false findings.
     has_caught_up = context.registry.standing.has_caught_up
     folder = setup.data_dir
+    advice, warnings = await node_notes(context, checks_links=True)
     document = {
         "Node": context.node_name,
         "Version": context.version,
@@ -56,6 +58,7 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
         "Leader": view.leader_name,
         "CaughtUp": has_caught_up,
         "NotMember": non_member_reason(view),
+        "Notes": [note.json() for note in (*advice, *warnings)],
         "CommitIndex": view.commit_index,
         "AppliedIndex": view.applied_index,
         "Settings": dict(setup.settings),
