@@ -89,7 +89,7 @@ def _rounds(rounds: int, scenarios: list[Scenario], targets: list[Target]) -> in
     failed = 0
     for round_ in range(1, rounds + 1):
         began = time.monotonic()
-        differences = {name: text for name, text in replay_all(scenarios, targets).items() if text}
+        differences = {name: str(error) for name, error in replay_all(scenarios, targets).items() if error}
         failed += len(differences)
         for name, text in differences.items():
             print(f"{name}: {text}")

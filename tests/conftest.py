@@ -49,6 +49,19 @@ providers._get_local_constants = Constants
 # A shell that starts the tests in the background lets them, and all that they start, ignore Ctrl-C.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
+_set_up_connection = asyncio.SelectorEventLoop._accept_connection2
+
+
+async def _set_up_or_close_connection(loop, factory, connection, extra, tls, server, *rest, **named):
+    """asyncio leaks a socket if its server closes just after accepting it. Real nodes use uvloop instead."""
+    if server.is_serving():
+        await _set_up_connection(loop, factory, connection, extra, tls, server, *rest, **named)
+    else:
+        connection.close()
+
+
+asyncio.SelectorEventLoop._accept_connection2 = _set_up_or_close_connection
+
 
 @pytest.fixture(autouse=True)
 def _no_settings_from_outside(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,6 +9,7 @@ from types import TracebackType
 from raftreg.clock import SystemClock
 from raftreg.config import load
 from raftreg.server.node import Server
+from tests.failures import DeadlineMissed
 
 
 class DevNode:
@@ -44,7 +45,8 @@ class DevNode:
     ) -> None:
         self._loop.call_soon_threadsafe(self._stop.set)
         self._thread.join(timeout=20)
-        assert not self._thread.is_alive()
+        if self._thread.is_alive():
+            raise DeadlineMissed("the node did not stop")
 
     def in_one_turn(self, *functions: Callable[[], object]) -> None:
         """Call these in one iteration of the node's event loop, so that it sees their effects together."""

@@ -6,6 +6,8 @@ import tempfile
 import pytest
 
 _ROOT = pytest.StashKey[str]()
+# The temporary directory of this run, for helpers that have no fixture.
+directory = None
 
 
 def use_own_directory(config):
@@ -13,6 +15,12 @@ def use_own_directory(config):
     if config.option.basetemp is None:
         config.stash[_ROOT] = tempfile.mkdtemp(prefix="raftreg-tests-")
         config.option.basetemp = config.stash[_ROOT]
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _publish_directory(tmp_path_factory):
+    global directory
+    directory = tmp_path_factory.getbasetemp()
 
 
 @pytest.hookimpl(wrapper=True)

@@ -1,6 +1,7 @@
 """A web server in a thread, which stands in for an application, a webhook or a collector."""
 
 import socket
+import sys
 import threading
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -40,6 +41,11 @@ class WebServer(ThreadingHTTPServer):
     def respond(self, request):
         """Return the status, body and headers for a request, which has `path`, `headers` and `body`."""
         return 200, str(self.port).encode(), {}
+
+    def handle_error(self, request, client_address):
+        """A client may hang up at any time. The traceback would end up in the stderr of the command under test."""
+        if not isinstance(sys.exception(), ConnectionError):
+            super().handle_error(request, client_address)
 
     def __enter__(self):
         threading.Thread(target=self.serve_forever, args=(0.01,)).start()

@@ -76,7 +76,8 @@ def scheduling_delays() -> Iterator[list[float]]:
             delays.append((now := time.monotonic()) - before - SLEEP_S)
             before = now
 
-    thread = threading.Thread(target=sleep, name="scheduling delays")
+    # A daemon, because Ctrl-C can interrupt `start`, and then nothing stops the thread.
+    thread = threading.Thread(target=sleep, name="scheduling delays", daemon=True)
     thread.start()
     try:
         yield delays

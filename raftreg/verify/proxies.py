@@ -128,7 +128,7 @@ class FaultProxies:
         self, pair: Pair, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         """Forward one connection, until either side closes it or a fault cuts it."""
-        if not pair[0] or pair in self._closed:
+        if self._stopping or not pair[0] or pair in self._closed:
             return
         try:
             far_reader, far_writer = await asyncio.open_connection("127.0.0.1", port)
@@ -148,16 +148,22 @@ class FaultProxies:
             self._writers[pair] -= both
             for pump in pumps:
                 pump.cancel()
-            await asyncio.gather(*pumps, return_exceptions=True)
+            # Before the wait, which `_stop` may cancel.
             far_writer.transport.abort()
+            await asyncio.gather(*pumps, return_exceptions=True)
 
     async def _stop(self) -> None:
+        # asyncio leaks a socket that it has just accepted if the server closes before the connection is set up.
+        # So stop accepting first, and close the servers last.
         for server in self._servers:
-            server.close()
+            self._loop.remove_reader(server.sockets[0])
         self._stopping = True
         for task in list(self._tasks):
             task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        while remaining := asyncio.all_tasks() - {asyncio.current_task()}:
+            await asyncio.wait(remaining)
+        for server in self._servers:
+            server.close()
 
 
 async def _pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, gate: Gate) -> None:

@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 import time
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -34,10 +35,13 @@ def test_sigterm_stops_all_nodes(tmp_path: Path, line: str) -> None:
         text=True,
         env=os.environ | {"PYTHONPATH": os.pathsep.join(sys.path), "TMPDIR": str(tmp_path)},
     )
-    wait_until("nodes run", lambda: any(" agent " in text for text in left_behind(tmp_path)))
-    time.sleep(3.0)
-    process.send_signal(signal.SIGTERM)
-    _, stderr = process.communicate(timeout=PATIENCE_S)
+    with process, ExitStack() as stack:
+        # A process that is left over would fail a later test with a ResourceWarning.
+        stack.callback(process.kill)
+        wait_until("nodes run", lambda: any(" agent " in text for text in left_behind(tmp_path)))
+        time.sleep(3.0)
+        process.send_signal(signal.SIGTERM)
+        _, stderr = process.communicate(timeout=PATIENCE_S)
     assert 130 == process.returncode, stderr
     assert "interrupted: all nodes were stopped" == stderr.splitlines()[-1]
     assert [] == left_behind(tmp_path)

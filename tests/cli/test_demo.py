@@ -21,6 +21,7 @@ from raftreg.formats.addresses import Address
 from raftreg.runtime.startup import check_free
 from tests.dev_node import DevNode
 from tests.e2e.cluster import free_ports, request, wait_until
+from tests.failures import SetupFailed
 
 
 def free_base() -> int:
@@ -30,7 +31,7 @@ def free_base() -> int:
             for number in range(24):
                 check_free(Address("127.0.0.1", port + number), "")
             return port
-    raise AssertionError("no run of free ports")
+    raise SetupFailed("no run of free ports")
 
 
 def check_shop(port: int) -> None:

@@ -59,21 +59,24 @@ def test_command_fails_over_to_the_next_node() -> None:
 def test_slow_name_server_does_not_hold_up_the_next_node(monkeypatch: pytest.MonkeyPatch) -> None:
     """Resolving a stopped container's name can take 10 s, and `raftreg run` must not wait for that."""
     resolve, asked = socket.getaddrinfo, threading.Event()
+    may_fail = threading.Event()
+    has_failed = threading.Event()
 
     def slowly(host: str, *rest: Any, **named: Any) -> Any:
         if host == "stopped":
             asked.set()
-            time.sleep(5.0)
+            may_fail.wait(60)
+            has_failed.set()
             raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
         return resolve(host, *rest, **named)
 
     monkeypatch.setattr(socket, "getaddrinfo", slowly)
     with Stranger(b"true") as well:
         client = Client(Address("stopped", 8500), parse_node(well.address))
-        began = time.monotonic()
         assert client.call("PUT", "/v1/kv/a", body=b"1").json() is True
         assert asked.is_set()
-        assert time.monotonic() - began < 4.0
+        assert not has_failed.is_set()
+        may_fail.set()
 
 
 def test_node_without_a_leader_is_tried_last() -> None:
@@ -88,12 +91,10 @@ def test_node_without_a_leader_is_tried_last() -> None:
 
 
 def test_unresponsive_node_is_hedged_without_a_timeout() -> None:
-    with Stranger(b"true", delay_s=1.5) as silent, Stranger(b"true") as well:
+    with Stranger(b"false", delay_s=3.0) as silent, Stranger(b"true") as well:
         client = Client(parse_node(silent.address), parse_node(well.address))
-        began = time.monotonic()
         assert client.call("PUT", "/v1/kv/a", body=b"1").json() is True
         assert client.get("/v1/kv/a").json() is True
-        assert time.monotonic() - began < 1.2
         (first,), (second, _) = silent.seen, well.seen
         assert first["Idempotency-Key"] == second["Idempotency-Key"]
         assert well.address == str(client.address)

@@ -17,13 +17,13 @@ from raftreg.cli.common.transport import Client, Timeouts, Unreachable, call_wit
 from raftreg.cli.kv.lock import SessionLock
 from raftreg.cli.watches.events import run_at_bursts
 from raftreg.client.environment import parse_node
-from raftreg.testing import ThrowAwayCluster
 from tests.cli.receiver import Receiver
 from tests.cli.test_cli import Runner
 from tests.cli.test_kv_history import register, write
 from tests.client.test_hidden_data import NODES, Secured
 from tests.dev_node import DevNode
 from tests.e2e.cluster import free_ports, request, wait_until
+from tests.kept_cluster import KeptCluster
 
 
 class Background:
@@ -121,7 +121,7 @@ def test_a_standby_sender_reports_a_replaced_cluster_once_and_sends_a_reset(star
 
 def test_a_waiter_gets_the_lock_although_its_node_is_frozen(monkeypatch):
     monkeypatch.setattr("raftreg.cli.kv.lock.BLOCK_S", 1.0)
-    with ThrowAwayCluster(3) as cluster:
+    with KeptCluster(3) as cluster:
         addresses = [parse_node(address) for address in cluster.addresses.split(",")]
         holder = SessionLock(Client(addresses[1]), "job/.lock", 1000)
         holder.create("holder", "1000s")
@@ -228,7 +228,7 @@ def test_waiting_commands_outlast_a_deleted_token(start, tmp_path_factory, monke
 def test_lock_with_a_long_ttl_reports_a_frozen_node(monkeypatch):
     lines = []
     monkeypatch.setattr("raftreg.cli.common.output.warn", lines.append)
-    with ThrowAwayCluster(1) as cluster:
+    with KeptCluster(1) as cluster:
         lock = SessionLock(Client(parse_node(cluster.addresses)), "job/.lock", 1000)
         lock.create("job", "1000s")
         lock.acquire(None)
@@ -241,7 +241,7 @@ def test_lock_with_a_long_ttl_reports_a_frozen_node(monkeypatch):
 
 
 def test_events_prints_the_history_of_a_node_without_a_quorum(start):
-    with ThrowAwayCluster(2) as cluster:
+    with KeptCluster(2) as cluster:
         client = Client(parse_node(cluster.addresses.split(",")[0]))
         index = client.call("PUT", "/v1/kv/before").index
         client.get("/v1/kv/before")  # The node has now applied the write.

@@ -9,10 +9,10 @@ from functools import partial
 import pytest
 
 from raftreg.client import Client
-from raftreg.testing import ThrowAwayCluster
 from tests.client.callers import Service
 from tests.client.scripts import run_script
 from tests.dev_node import DevNode
+from tests.kept_cluster import KeptCluster
 
 
 class Filled:
@@ -57,7 +57,7 @@ class Registrar(Filled, DevNode):
 class Trio(Filled):
     """Three nodes. `address` has all of them."""
 
-    def __init__(self, cluster: ThrowAwayCluster) -> None:
+    def __init__(self, cluster: KeptCluster) -> None:
         self.address = cluster.addresses.replace("http://", "")
         self.port = int(self.address.rpartition(":")[2])
 
@@ -65,7 +65,7 @@ class Trio(Filled):
 @pytest.fixture(scope="module")
 def trio() -> Iterator[Trio]:
     """Three real nodes for the tests of a module."""
-    with ThrowAwayCluster() as cluster:
+    with KeptCluster() as cluster:
         yield Trio(cluster)
 
 

@@ -1,9 +1,12 @@
 """Runs a short program in a process of its own, so that it may fork, patch modules or receive signals."""
 
 import os
+import signal
 import subprocess
 import sys
 import textwrap
+
+from tests.failures import DeadlineMissed
 
 # Python 3.13 counts the threads after a fork, when the client has already restarted the one that it had stopped.
 IGNORE_FORK_WARNING = "-Wignore:This process:DeprecationWarning"
@@ -35,5 +38,7 @@ def run_script(node, program, *, first="", exit_code=0):
         timeout=90,
     )
     assert "" == done.stderr, done.stderr
+    if done.returncode == -signal.SIGALRM:
+        raise DeadlineMissed("the program's `wait_for` timed out")
     assert exit_code == done.returncode, done.returncode
     return done.stdout.strip()

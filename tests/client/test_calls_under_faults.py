@@ -10,9 +10,9 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from raftreg.client import Client
-from raftreg.testing import ThrowAwayCluster
 from tests.client.callers import LIBRARIES, calling
 from tests.e2e.cluster import wait_until
+from tests.kept_cluster import KeptCluster
 
 # It responds with its process ID, and pauses after the headers so that a kill often cuts a response.
 INSTANCE = """
@@ -106,7 +106,7 @@ class Orders:
 
 @pytest.fixture
 def orders():
-    with ThrowAwayCluster() as cluster, ExitStack() as stack, Client(cluster.addresses) as registry:
+    with KeptCluster() as cluster, ExitStack() as stack, Client(cluster.addresses) as registry:
         service = Orders(cluster, stack)
         for _ in range(3):
             service.start()

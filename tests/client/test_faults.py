@@ -3,13 +3,13 @@
 import pytest
 
 from bench import clients
-from raftreg.testing import ThrowAwayCluster
+from tests.kept_cluster import KeptCluster
 
 
 @pytest.fixture(scope="module")
 def cluster():
     """Three nodes shared by all scenarios."""
-    with ThrowAwayCluster() as started:
+    with KeptCluster() as started:
         yield started
 
 

@@ -17,6 +17,7 @@ from raftreg.client import AsyncClient, Client
 from tests.client.samples import programs
 from tests.client.test_registration import free_port
 from tests.e2e.cluster import wait_until
+from tests.failures import DeadlineMissed
 
 AIOHTTP = """
 from aiohttp import web
@@ -189,14 +190,15 @@ def test_a_uvicorn_worker_that_is_replaced_leaves_no_gap(node, tmp_path, monkeyp
             wait_until("the servers", lambda: bool(server.is_in(registry)), 60)
             counts, end = set(), time.monotonic() + 60
             while (tmp_path / "limited_.log").read_text().count("Started server process") < 4:
-                assert time.monotonic() < end
+                if time.monotonic() >= end:
+                    raise DeadlineMissed("the workers were not replaced")
                 try:
                     urllib.request.urlopen(f"http://127.0.0.1:{server.port}/", timeout=20).close()
                 except OSError:
                     continue  # uvicorn drops what such a worker has accepted and not read.
                 finally:
                     counts.add((len(registry.lookup("order")), len(registry.lookup("order").all)))
-            assert {(1, 1)} == counts
+                    assert {(1, 1)} == counts
     finally:
         server.process.send_signal(signal.SIGTERM)
         server.process.wait(30)

@@ -24,6 +24,7 @@ from tests.asynchronous import until
 from tests.client.following import logged
 from tests.client.nodes import answering, nodes
 from tests.e2e.cluster import request, wait_until
+from tests.failures import safety_check
 
 
 def end_session(node, key):
@@ -115,7 +116,8 @@ def test_takeover_loses_the_lock_but_a_plain_write_does_not(node):
             assert first.held
             registry.kv.delete("lock/taken")
             with registry.lock("lock/taken") as second:
-                wait_until("the lock", lambda: not first.held, 10)
+                with safety_check():
+                    wait_until("the lock", lambda: not first.held, 10)
                 assert second.held
 
     with Client(node.address) as registry, pytest.raises(LockLost):
@@ -326,7 +328,8 @@ def test_the_next_request_waits_for_one_that_has_lost_the_shared_lock(node):
         manager = registry.lock("lock/next-request")
         lost = Context().run(manager.__enter__)
         registry.kv.delete("lock/next-request")
-        wait_until("the loss", lambda: not lost.held)
+        with safety_check():
+            wait_until("the loss", lambda: not lost.held)
         entering = pool.submit(Context().run, manager.__enter__)
         with pytest.raises(TimeoutError):
             entering.result(timeout=0.3)

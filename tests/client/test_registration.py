@@ -142,10 +142,8 @@ def test_hung_program_fails_its_ttl_check(registry, node):
             async with asyncio.timeout(5):
                 while not await own.lookup("hung"):  # noqa: ASYNC110  # a lookup has no event
                     await asyncio.sleep(0.01)
-            end = time.monotonic() + 5
-            while registry.lookup("hung"):
-                assert time.monotonic() < end
-                time.sleep(0.01)  # noqa: ASYNC251  # the program hangs
+            # This blocks the event loop, as a hung program does.
+            wait_until("the instance fails", lambda: not registry.lookup("hung"))
         return True
 
     with Program() as program:

@@ -23,6 +23,7 @@ from tests.clients.sidecars import MANAGEMENT, MeshCluster, program, running
 from tests.clients.test_grpc_clients import Backend
 from tests.clients.test_traefik import routed, running_traefik
 from tests.e2e.cluster import Cluster, free_ports, request, wait_until
+from tests.failures import safety_check
 
 pytestmark = [needs("envoy"), pytest.mark.timeout(300)]
 
@@ -285,14 +286,16 @@ def test_audit_mode_allows_and_logs_what_would_be_denied(mesh, web, db):
     _, sidecar = db
     with _connect(sidecar, _context(mesh, "forgotten")) as connection:
         # The sidecar may still have another test's intentions, under which a call succeeds without audit mode.
-        wait_until("the intentions", lambda: _call(connection)[0] == 403)
+        with safety_check():
+            wait_until("the intentions", lambda: _call(connection)[0] == 403)
         mesh.put("/v1/raftreg/mesh/mode/db", {"Mode": "audit"})
         wait_until("audit mode", lambda: _call(connection)[0] == 200)
         assert 200 == web.get("db")[0]
         line = f"would deny a request from {mesh.id_of('forgotten')} "
         wait_until("the log line", lambda: line in sidecar.log.read_text())
         mesh.put("/v1/raftreg/mesh/mode/db", {"Mode": "enforce"})
-        wait_until("the denial", lambda: _call(connection)[0] == 403)
+        with safety_check():
+            wait_until("the denial", lambda: _call(connection)[0] == 403)
     assert f"would deny a request from {mesh.id_of('web')} " not in sidecar.log.read_text()
 
 
@@ -308,7 +311,8 @@ def test_traefik_calls_envoy(mesh, db, tmp_path):
         wait_until("a call", lambda: call().status == 200, 60)
         assert f"{db[0].port} {mesh.id_of('traefik')}" == call().text
         mesh.intentions("db", {"traefik": "deny"})
-        wait_until("the denial", lambda: call().status == 403)
+        with safety_check():
+            wait_until("the denial", lambda: call().status == 403)
 
 
 # When it is stopped, it calls its own service through its sidecar.

@@ -21,6 +21,7 @@ from tests.clients.test_spring import JAVA, START_S
 from tests.docs.pages import blocks
 from tests.e2e.cluster import Cluster, free_ports, request, wait_until
 from tests.eureka.harness import instance
+from tests.failures import safety_check
 
 pytestmark = [pytest.mark.slow_client, pytest.mark.timeout(900)]
 
@@ -263,9 +264,10 @@ def test_spring_cloud_netflix(year, site, pytestconfig):
 def test_spring_without_a_token_neither_registers_nor_sees_a_service(year, site):
     site.register(6001)
     shop = Shop(site, year, "alpha", site.url(has_token=False))
-    wait_until(
-        "a rejection", lambda: any(one[0] == "POST" and one[-1] == 403 for one in site.requests), START_S
-    )
+    with safety_check():
+        wait_until(
+            "a rejection", lambda: any(one[0] == "POST" and one[-1] == 403 for one in site.requests), START_S
+        )
     site.wait_for_fetches(2)
     shop.wait_for("pay")
     assert [] == site.seen("shop-api", "")

@@ -16,6 +16,7 @@ from h2.events import RequestReceived
 from tests.clients.installed import CONSUL, needs
 from tests.clients.test_traefik import routed, running_traefik
 from tests.e2e.cluster import Cluster, free_ports, wait_until
+from tests.failures import safety_check
 from tests.web_server import WebServer
 
 
@@ -115,7 +116,8 @@ def test_traefik_reaches_a_sidecar_only_if_allowed(mesh, tmp_path):
         service_with_sidecar(mesh["n1"], "db") as service,
         connect_aware_traefik(tmp_path, mesh["n2"]) as port,
     ):
-        wait_until("the sidecar rejects Traefik", lambda: routed(port, "db.example") in (500, 502), 60)
+        with safety_check():
+            wait_until("the sidecar rejects Traefik", lambda: routed(port, "db.example") in (500, 502), 60)
         assert 0 == service.requests
         intention(mesh["n3"], "create", "traefik", "db")
         wait_until("Traefik reaches the service", lambda: routed(port, "db.example") == 1, 60)
@@ -156,7 +158,8 @@ def test_traefik_reaches_a_native_service_only_if_allowed(mesh, tmp_path):
         connect_aware_traefik(tmp_path, mesh["n2"]) as port,
     ):
         register(node, "shop", service.port, {"Native": True})
-        wait_until("the service rejects Traefik", lambda: routed(port, "shop.example") == 403, 60)
+        with safety_check():
+            wait_until("the service rejects Traefik", lambda: routed(port, "shop.example") == 403, 60)
         mesh["n3"].put("/v1/connect/intentions/exact?source=traefik&destination=shop", b'{"Action": "allow"}')
         assert 1 == routed(port, "shop.example")
 

@@ -23,6 +23,7 @@ from tests.clients.nacos.site import MANAGEMENT, Site, ports, register
 from tests.clients.private_network import isolated
 from tests.dev_node import DevNode
 from tests.e2e.cluster import wait_until
+from tests.failures import safety_check
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -75,7 +76,10 @@ def test_library_finds_services_and_follows_configuration(tmp_path, name):
 
     anonymous = site.hosts.library(name)
     denied = "error 500" if name == "nacos-2.0.4" else "error 403"  # That version hides the code.
-    wait_until("a rejection", lambda: anonymous("register", "web", {"ip": "10.0.0.9", "port": 1}) == denied)
+    with safety_check():
+        wait_until(
+            "a rejection", lambda: anonymous("register", "web", {"ip": "10.0.0.9", "port": 1}) == denied
+        )
     assert (denied, []) == (anonymous("instances", "web"), anonymous("services"))
     site.assert_no_secret_is_logged()
 

@@ -16,6 +16,7 @@ from tests.clients.nacos.site import MANAGEMENT, Site, ports, register
 from tests.clients.private_network import isolated
 from tests.e2e.cluster import wait_until
 from tests.e2e.proxies import around
+from tests.failures import DeadlineMissed
 
 RECOVERY_S = 30
 NO_QUORUM_S = 30
@@ -84,7 +85,8 @@ class Scenario:
                 site.api("PUT", "catalog/deregister", {"Node": row["Node"], "ServiceID": row["ServiceID"]})
         pending = dict.fromkeys(NAMES)
         while pending:
-            assert time.monotonic() - began < RECOVERY_S, f"after {fault}, clients still lack {pending}"
+            if time.monotonic() - began >= RECOVERY_S:
+                raise DeadlineMissed(f"after {fault}, clients still lack {pending}")
             time.sleep(0.25)
             pending = {name: self._missing(name) for name in pending}
             for name in [name for name, missing in pending.items() if not missing]:

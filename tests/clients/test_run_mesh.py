@@ -17,6 +17,7 @@ from tests.clients.installed import ENVOY, needs
 from tests.clients.sidecars import MeshCluster, program, running
 from tests.clients.test_envoy_mesh import _call, _children, _context
 from tests.e2e.cluster import Cluster, free_ports, request, wait_until
+from tests.failures import safety_check
 
 pytestmark = [needs("envoy"), pytest.mark.timeout(300)]
 
@@ -76,7 +77,8 @@ def test_envoy_follows_a_rotated_token_file(mesh, tmp_path, by_ads):
         assert 200 == mesh.send("DELETE", f"/v1/acl/token/{old['AccessorID']}").status
         mesh.intentions("vault", {"web": "deny"})
         # A restart of Envoy would have closed this connection.
-        wait_until("the deny", lambda: _call(caller)[0] == 403, 60)
+        with safety_check():
+            wait_until("the deny", lambda: _call(caller)[0] == 403, 60)
 
 
 def test_a_sidecar_works_without_a_temporary_directory(mesh, tmp_path):

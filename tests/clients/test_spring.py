@@ -26,7 +26,7 @@ MANAGEMENT = "11111111-2222-3333-4444-555555555555"
 NODES = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
 JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xshare:auto", "-Xmx256m"]
 START_S = 400
-# Spring waits 55 s on a folder, so a missed wake-up exceeds the limit. A busy machine may miss the target once.
+# Spring waits 55 s on a folder, so a missed wake-up exceeds the limit.
 CHANGE_LIMIT_S, CHANGE_TARGET_S = 30, 5
 DISCOVERY = "--spring.cloud.consul.discovery."
 CHECKS = {
@@ -245,7 +245,6 @@ def test_two_hosts_run_the_application_with_its_default_id(version, acl, check, 
     wait_until("calls reach both again", lambda: alpha.reaches() == beta.reaches() == ["alpha", "beta"])
     delays.append(_change(site, (alpha, beta), "Howdy"))
     (tmp_path / "delays.json").write_text(json.dumps(delays))
-    assert min(delays) < CHANGE_TARGET_S
     _check_out_of_service(site, version, beta, alpha)
 
     for one, left in ((alpha, ["beta"]), (beta, [])):

@@ -5,9 +5,9 @@ import json
 
 import pytest
 
-from raftreg.testing import ThrowAwayCluster
 from tests.configuration.center import BASE
 from tests.e2e.cluster import wait_until
+from tests.kept_cluster import KeptCluster
 
 
 def call(address, method, target, body=b""):
@@ -23,7 +23,7 @@ def call(address, method, target, body=b""):
 
 @pytest.mark.slow
 def test_histories_and_rollouts_survive_kills():
-    with ThrowAwayCluster(3) as cluster:
+    with KeptCluster(3) as cluster:
         nodes = dict(zip(("n1", "n2", "n3"), cluster.addresses.split(","), strict=True))
         wait_until("the rule", lambda: 200 == call(nodes["n1"], "PUT", "rules/app/", {"Format": "json"})[0])
         for number, address in enumerate([*nodes.values()] * 5):

@@ -25,8 +25,10 @@ def load(*folders: str) -> dict[str, Scenario]:
     return found
 
 
-def replay_all(scenarios: Iterable[Scenario], targets: list[Target], jobs: int = JOBS) -> dict[str, str]:
-    """Return the mismatch of each scenario by ID, or "" if it passed.
+def replay_all(
+    scenarios: Iterable[Scenario], targets: list[Target], jobs: int = JOBS
+) -> dict[str, Mismatch | None]:
+    """Return the mismatch of each scenario by ID, or None if it passed.
 
     Start nodes rotate. Slow scenarios start first, and `exclusive` ones run alone at the end.
     """
@@ -34,13 +36,13 @@ def replay_all(scenarios: Iterable[Scenario], targets: list[Target], jobs: int =
     together = [pair for pair in numbered if not pair[1].get("exclusive")]
     alone = [pair for pair in numbered if pair[1].get("exclusive")]
 
-    def outcome(pair: tuple[int, Scenario]) -> tuple[str, str]:
+    def outcome(pair: tuple[int, Scenario]) -> tuple[str, Mismatch | None]:
         first, scenario = pair
         try:
             Replay(scenario, targets, first).run()
         except Mismatch as error:
-            return scenario["id"], f"{scenario['title']}: {error}"
-        return scenario["id"], ""
+            return scenario["id"], type(error)(f"{scenario['title']}: {error}")
+        return scenario["id"], None
 
     with ThreadPoolExecutor(jobs) as pool:
         found = dict(pool.map(outcome, together))

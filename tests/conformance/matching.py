@@ -19,6 +19,10 @@ class Mismatch(AssertionError):
     """A response differs from the scenario. The message has the location and the expected and actual values."""
 
 
+class Late(Mismatch):
+    """A response did not arrive in time, and nothing else was wrong."""
+
+
 def shown(value: Any) -> str:
     """A value as JSON, cut to what a person reads."""
     text = json.dumps(value, ensure_ascii=False)

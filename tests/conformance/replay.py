@@ -11,7 +11,7 @@ from typing import Any
 
 from tests.conformance import dns_client, http_client
 from tests.conformance.http_client import Answer
-from tests.conformance.matching import Known, Mismatch, fill, lookup, match, match_or_leave, shown
+from tests.conformance.matching import Known, Late, Mismatch, fill, lookup, match, match_or_leave, shown
 
 Step = Mapping[str, Any]
 Scenario = Mapping[str, Any]
@@ -83,7 +83,8 @@ class Replay:
                     self.take(step)
                 except (Mismatch, OSError, ValueError) as error:
                     what = f"{type(error).__name__}: " if not isinstance(error, Mismatch) else ""
-                    raise Mismatch(f"step {number} [{describe(step)}] {what}{error}") from error
+                    kind = Late if isinstance(error, Late | TimeoutError) else Mismatch
+                    raise kind(f"step {number} [{describe(step)}] {what}{error}") from error
         finally:
             self._clean_up()
 
@@ -124,7 +125,8 @@ class Replay:
         _judge(step.get("expect", {}), answer, trial)
         if not step.get("min_ms", 0) <= took_ms <= step.get("max_ms", float("inf")):
             bounds = f"{step.get('min_ms', 0)} to {step.get('max_ms', 'any')} ms"
-            raise Mismatch(f"took {took_ms:.0f} ms, expected {bounds}")
+            kind = Mismatch if took_ms < step.get("min_ms", 0) else Late
+            raise kind(f"took {took_ms:.0f} ms, expected {bounds}")
         for name, source in step.get("capture", {}).items():
             trial[name] = _captured(source, answer, trial)
         self.known.update(trial)
@@ -177,7 +179,7 @@ class Replay:
         background, limit_ms = self._background[step["join"]], step.get("max_ms", _RETURN_MAX_MS)
         begun = time.monotonic()
         if not background.done.wait(limit_ms / 1000):
-            raise Mismatch(f"the blocked request '{step['join']}' did not return within {limit_ms} ms")
+            raise Late(f"the blocked request '{step['join']}' did not return within {limit_ms} ms")
         if background.error:
             raise background.error
         assert background.answer is not None

@@ -23,4 +23,4 @@ def differences(request, tmp_path_factory):
 
 def test_acl_responses_match_consul(differences):
     assert differences
-    assert {} == {name: difference for name, difference in differences.items() if difference}
+    assert {} == {name: str(difference) for name, difference in differences.items() if difference}

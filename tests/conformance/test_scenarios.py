@@ -6,8 +6,10 @@ from pathlib import Path
 import pytest
 
 from tests.conformance.corpus import load, replay_all
+from tests.conformance.matching import Late, Mismatch
 from tests.conformance.replay import Target
 from tests.e2e.cluster import Cluster, free_ports
+from tests.failures import DeadlineMissed
 
 SCENARIOS = {name: scenario for name, scenario in load().items() if "acl" not in scenario}
 
@@ -32,7 +34,7 @@ def targets_of(cluster: Cluster, token: str = "") -> list[Target]:
 @pytest.fixture(scope="module", params=[1, 3], ids=["one node", "three nodes"])
 def difference(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Callable[[str], str]]:
+) -> Iterator[Callable[[str], Mismatch | None]]:
     """What differed in a scenario; all that are wanted are replayed at once, because most of them wait."""
     items = [item for item in request.session.items if isinstance(item, pytest.Function)]
     asked = [item.callspec.params for item in items if hasattr(item, "callspec")]
@@ -50,5 +52,8 @@ def difference(
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
-def test_responses_match_consul(scenario: str, difference: Callable[[str], str]) -> None:
-    assert "" == difference(scenario)
+def test_responses_match_consul(scenario: str, difference: Callable[[str], Mismatch | None]) -> None:
+    mismatch = difference(scenario)
+    if isinstance(mismatch, Late):
+        raise DeadlineMissed(str(mismatch))
+    assert mismatch is None, str(mismatch)

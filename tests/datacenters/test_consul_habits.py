@@ -11,6 +11,7 @@ from tests.datacenters.test_forwarding import outcome, pair
 from tests.datacenters.test_network import wired
 from tests.datacenters.test_tools import run
 from tests.e2e.cluster import Cluster, wait_until
+from tests.failures import safety_check
 
 pytestmark = pytest.mark.slow
 
@@ -18,7 +19,8 @@ pytestmark = pytest.mark.slow
 async def test_forwarding_works_without_the_stream(tmp_path):
     async with Sites(tmp_path) as sites:
         dc1 = await sites.start("dc1", {"us_east": await sites.start("us_east", acl="deny")})
-        await until(lambda: "403" in dc1.datacenters.links["us_east"].error)
+        with safety_check():
+            await until(lambda: "403" in dc1.datacenters.links["us_east"].error)
         assert (await dc1.put("/v1/kv/a?dc=us_east", "x", token=ROOT)).json
         assert (await dc1.get("/v1/kv/a?dc=us_east&stale&raw", token=ROOT)).text == "x"
         assert [

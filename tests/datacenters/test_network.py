@@ -204,6 +204,7 @@ async def disturb(wires, rng):
 
 
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.safety
 async def test_guarantees_hold_under_load_and_faults(tmp_path, monkeypatch, seed):
     quick_links(monkeypatch)
     monkeypatch.setattr("raftreg.datacenters.forwarder.RESPONSE_S", 1.0)

@@ -9,6 +9,7 @@ import pytest
 
 from tests.datacenters.processes import link_states, linked_nodes, register
 from tests.e2e.cluster import wait_until
+from tests.failures import safety_check
 
 ROOT = Path(__file__).parents[2]
 RELEASE = "0e3cc1a7"
@@ -45,7 +46,8 @@ def test_lookups_and_writes_work_in_both_directions(tmp_path, release):
             path = f"/v1/health/service/web?dc={dc}"
             for change in ("check/warn/service:web", "check/pass/service:web", "service/deregister/web"):
                 assert far.put(f"/v1/agent/{change}").status == 200
-                wait_until("the copy is equal", lambda: near.get(path).json() == far.get(path).json())  # noqa: B023
+                with safety_check():
+                    wait_until("the copy is equal", lambda: near.get(path).json() == far.get(path).json())  # noqa: B023
             assert near.put(f"/v1/kv/a?dc={dc}", dc.encode()).json()
             assert near.get(f"/v1/kv/a?dc={dc}&raw").body == far.get("/v1/kv/a?raw").body == dc.encode()
         # Longer than a link may go without evidence.

@@ -17,6 +17,7 @@ from raftreg.server.node import Server
 from tests.dev_node import DevNode
 from tests.dns.messages import Message, make_query, parse
 from tests.e2e.cluster import request, wait_until
+from tests.failures import DeadlineMissed
 
 pytestmark = pytest.mark.real_time
 
@@ -138,7 +139,7 @@ def test_tcp_connections_are_limited(node: DevNode, monkeypatch: pytest.MonkeyPa
         with _connect(node.dns_port) as sock:
             if not _is_closed(sock, query):
                 return
-    raise AssertionError("no room again")
+    raise DeadlineMissed("no room again")
 
 
 def _is_closed(sock: socket.socket, query: bytes = b"") -> bool:

@@ -12,6 +12,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.failures import SetupFailed, exit_failure
+
 ROOT = Path(__file__).parents[2]
 PAGES = sorted(
     path.relative_to(ROOT).as_posix() for pattern in ("*.md", "docs/**/*.md") for path in ROOT.glob(pattern)
@@ -159,7 +161,9 @@ class Reader:
             if done.returncode == 0 and fits:
                 self._last_output = done.stdout
                 return
-            assert time.monotonic() < end, f"{code}\nexit code {done.returncode}\n{done.stdout}{done.stderr}"
+            if time.monotonic() >= end:
+                message = f"{code}\nexit code {done.returncode}\n{done.stdout}{done.stderr}"
+                raise exit_failure(message, done.stderr.strip().rpartition("\n")[2])
             time.sleep(0.2)
 
 
@@ -186,4 +190,4 @@ def free_base(first: int = 21500) -> int:
             except OSError:
                 continue
             return base
-    raise AssertionError("no free ports")
+    raise SetupFailed("no free ports")

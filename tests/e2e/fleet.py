@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.e2e.cluster import Cluster, Node, free_ports, wait_until
+from tests.failures import DeadlineMissed
 
 CHANGE_TIMEOUT_S = 60.0
 AGAIN_S = 0.05
@@ -94,7 +95,8 @@ class Fleet(Cluster):
                     answer: dict[str, Any] = reply.json() if reply.status == 200 else {}
                     return answer
                 assert reply.status in TRY_AGAIN, f"{kind} {body}: {said[node.name]}"
-            assert time.monotonic() < deadline, f"{kind} {body}: {said}"
+            if time.monotonic() >= deadline:
+                raise DeadlineMissed(f"{kind} {body}: {said}")
             time.sleep(AGAIN_S)
 
     def join(self, name: str, *through: Node) -> Node:

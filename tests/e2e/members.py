@@ -13,6 +13,7 @@ from pathlib import Path
 from tests.e2e.cluster import Node, wait_until
 from tests.e2e.fleet import Fleet, run
 from tests.e2e.witness import Witness, acks_again, under_traffic
+from tests.failures import safety_check
 
 # A busy machine may take long; then latency is what there is, and no error.
 PATIENT = {"write_timeout": "60s", "read_timeout": "60s"}
@@ -350,9 +351,12 @@ def recover(folder: Path, load_s: float = 1.0) -> Outcome:
         assert former != ours
         traffic.check(fleet)
         gone["n1"].start()
-        for node in gone.values():
-            wait_until(f"{node.name} is refused", partial(is_refused, node, ours))
-        wait_until("both halt", lambda: all("This node has halted" in node.said() for node in gone.values()))
+        with safety_check():
+            for node in gone.values():
+                wait_until(f"{node.name} is refused", partial(is_refused, node, ours))
+            wait_until(
+                "both halt", lambda: all("This node has halted" in node.said() for node in gone.values())
+            )
         traffic.check(fleet)
         assert ["n3"] == fleet.voters()
         for node in gone.values():

@@ -2,11 +2,14 @@
 
 from pathlib import Path
 
+import pytest
+
 from tests.e2e.cluster import Cluster
 from tests.e2e.enabling_acls import close
 from tests.e2e.test_upgrading import FORMER, as_release
 
 
+@pytest.mark.safety
 def test_cluster_is_upgraded_and_acls_are_enabled_under_load(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         figures = close(

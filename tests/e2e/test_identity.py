@@ -2,6 +2,7 @@
 
 import shutil
 import signal
+from contextlib import suppress
 
 import pytest
 
@@ -11,7 +12,13 @@ from tests.e2e.witness import Witness, acks_again, witnessed
 
 def copy(source: Node, target: Node) -> None:
     """What `cp -a` makes of a data directory, whether its node runs or not."""
-    shutil.copytree(source.data, target.data, dirs_exist_ok=True)
+
+    def copy_file(old: str, new: str) -> None:
+        # A running node renames its temporary files.
+        with suppress(FileNotFoundError):
+            shutil.copy2(old, new)
+
+    shutil.copytree(source.data, target.data, copy_function=copy_file, dirs_exist_ok=True)
 
 
 def exit_line(node: Node) -> str:

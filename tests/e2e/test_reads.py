@@ -3,7 +3,6 @@
 import base64
 import itertools
 import signal
-import time
 
 import pytest
 
@@ -82,11 +81,9 @@ def test_stale_reads_succeed_without_a_leader(cluster: Cluster) -> None:
         if node is not survivor:
             node.kill()
     wait_until("the survivor sees no leader", lambda: survivor.status()["Leader"] is None)
-    began = time.monotonic()
-    reply = survivor.get("/v1/kv/key?stale")
+    reply = survivor.get("/v1/kv/key?stale", timeout_s=5.0)
     assert "value" == value_of(reply)
     assert "false" == reply.headers["x-consul-knownleader"]
-    assert time.monotonic() - began < 5.0
 
 
 def test_requests_time_out_without_quorum_and_work_again_after(stopped_cluster: Cluster) -> None:

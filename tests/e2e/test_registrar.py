@@ -12,10 +12,11 @@ import pytest
 from raftreg.versions import LEVEL_MAX
 from tests.checks.application import Application
 from tests.e2e.cluster import Cluster, Node, Reply, request, wait_until
+from tests.failures import DeadlineMissed
 
 POLL_S = 0.02
-# How much slower than the documented times a busy machine may be before a test fails.
-PATIENCE = 8.0
+# The documented time is 2 s. The rest is for a busy machine.
+TAKEOVER_S = 10.0
 
 
 def put(node: Node, path: str, document: object = None) -> Reply:
@@ -65,7 +66,7 @@ class Watcher:
 
 @contextmanager
 def watched(nodes: list[Node], **instances: int) -> Iterator[list[Watcher]]:
-    """Watch services at nodes meanwhile, each with so many instances."""
+    """Watch services at nodes meanwhile, and assert that each always has so many instances."""
     watchers = [Watcher(node, name, number) for node in nodes for name, number in instances.items()]
     for watcher in watchers:
         watcher.thread.start()
@@ -76,6 +77,7 @@ def watched(nodes: list[Node], **instances: int) -> Iterator[list[Watcher]]:
             watcher.over.set()
         for watcher in watchers:
             watcher.thread.join()
+        assert [] == [gap for watcher in watchers for gap in watcher.gaps]
 
 
 def wait_for_level(cluster: Cluster) -> None:
@@ -128,14 +130,13 @@ def test_services_with_their_own_address_survive_their_registration_node(
             interval_s = (times[-1] - since) / (len(times) - asked)
         with capsys.disabled():
             print(f"\ncritical after {max(critical_s):.2f} s, probed on after {probed_s:.2f} s", end=" ")
-        assert [] == [gap for watcher in watchers for gap in watcher.gaps]
         assert all(watcher.answers > 20 for watcher in watchers)
-        assert max(critical_s) < 1.5 + PATIENCE
-        assert probed_s < 2.0 + PATIENCE
         for node in cluster.running():
             assert [lost.name] == places(node, "probed"), "nothing is stolen or doubled"
             assert 3 == len(places(node, "many"))
         assert interval_s > 0.6, "one node probes it, not two"
+        if max(*critical_s, probed_s) > TAKEOVER_S:
+            raise DeadlineMissed(f"the other nodes did not take over within {TAKEOVER_S:g} s")
 
 
 def test_service_id_works_at_every_node(cluster: Cluster) -> None:

@@ -9,6 +9,7 @@ from raftreg.state import State
 from raftreg.state.commands import KVSet
 from tests.e2e.cluster import Cluster, Node, wait_until
 from tests.e2e.witness import equal_digests
+from tests.failures import safety_check
 from tests.state.test_restore import apply_all
 
 KEYS = 6000
@@ -71,4 +72,5 @@ def test_restore_is_atomic_when_nodes_are_killed(cluster: Cluster, victim: str) 
     if restore.outcome == 200:
         assert {"bmV3": KEYS} == found
     assert all(values_on(node) == found for node in cluster.running())
-    wait_until("all nodes hold the same bytes", lambda: equal_digests(cluster))
+    with safety_check():
+        wait_until("all nodes hold the same bytes", lambda: equal_digests(cluster))

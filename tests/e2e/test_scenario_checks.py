@@ -6,15 +6,18 @@ import sys
 import threading
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import aiohttp
 import pytest
 
+from tests.dev_node import DevNode
 from tests.e2e import members
-from tests.e2e.cluster import Cluster, Node, free_ports
+from tests.e2e.cluster import Cluster, Node, free_ports, wait_until
 from tests.e2e.power import LossyDisk, LossyDisks
-from tests.e2e.witness import Witness, reads_again
+from tests.e2e.witness import Witness, reads_again, witnessed
+from tests.failures import DeadlineMissed, is_retryable
 
 REFUSAL = "rejected this node: not admitted: n1 has the data of cluster {}, but n3 is in cluster {}\n"
 
@@ -71,6 +74,30 @@ def test_failed_write_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     asyncio.run(write_for(traffic, 0.5))
     assert ["a write: ValueError no index"] * len(seen) == traffic.violations
     assert seen.count(f"{traffic.registers}0") > 1
+
+
+async def test_a_stopped_writer_does_not_wait_for_dead_nodes() -> None:
+    with ExitStack() as running:
+        witness = Witness([running.enter_context(DevNode()).port])
+
+        def work() -> None:
+            running.close()
+            wait_until("a failed write", lambda: any("PUT" in kind for kind in list(witness.failures)))
+            raise InterruptedError
+
+        with pytest.raises(InterruptedError):
+            await witness.watch(work)
+    assert [] == witness.violations
+
+
+def test_a_missed_deadline_does_not_hide_a_violation(tmp_path: Path) -> None:
+    def work(witness: Witness) -> None:
+        witness.violations.append("a stale read")
+        raise DeadlineMissed
+
+    with pytest.raises(AssertionError, match="a stale read") as failure:
+        witnessed(Cluster(tmp_path, size=0), work)
+    assert not is_retryable(failure.value)
 
 
 class Slow(list[int]):

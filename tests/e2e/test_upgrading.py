@@ -8,6 +8,7 @@ from pathlib import Path
 from raftreg.versions import LEVEL_MAX
 from tests.e2e.cluster import Cluster, Node, wait_until
 from tests.e2e.witness import under_writes
+from tests.failures import safety_check
 
 FORMER, NEXT = {"RELEASE": "former"}, {"RELEASE": str(LEVEL_MAX + 1)}
 DATA = Path(__file__).with_name("former.tar.gz")
@@ -91,7 +92,8 @@ def test_nodes_with_a_key_encrypt_once_all_are_upgraded(tmp_path: Path) -> None:
         n3.kill()
         as_release(n3, FORMER)
         n3.start()
-        wait_until("a refusal", lambda: "it does not encrypt" in n1.said())
+        with safety_check():
+            wait_until("a refusal", lambda: "it does not encrypt" in n1.said())
         assert not n3.is_ready()
 
 

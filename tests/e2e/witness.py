@@ -21,6 +21,7 @@ from functools import partial
 import aiohttp
 
 from tests.e2e.cluster import Cluster, Node, Reply, wait_until
+from tests.failures import safety_check
 
 MODES = ("", "consistent")
 REQUEST_TIMEOUT_S = 1.5  # a paused node does not respond, so the client fails over
@@ -58,6 +59,7 @@ class Witness:
     failures: Counter[str] = field(default_factory=Counter)  # error statuses and broken connections
     index: int = 0  # greatest X-Consul-Index of an acknowledged write
     stopping: bool = False
+    is_aborted: bool = False  # stopping after an error or Ctrl-C, so pending writes are abandoned
     _indexes: dict[str, int] = field(default_factory=dict)  # key -> index of its last write
     _ended: dict[int, float] = field(default_factory=dict)  # port -> until when its node was down
     _busy: set[str] = field(default_factory=set)  # registers with a pending write
@@ -100,6 +102,9 @@ class Witness:
             running = [asyncio.ensure_future(client) for client in clients]
             try:
                 await asyncio.to_thread(work)
+            except BaseException:
+                self.is_aborted = True
+                raise
             finally:
                 self.stopping = True
                 ended = await asyncio.gather(*running, return_exceptions=True)
@@ -165,6 +170,9 @@ class Witness:
         turn, register = number, f"{self.registers}{number}"
         while not self.stopping and not (self.is_strict and self.violations):
             turn = await self._increment(session, turn if self.is_strict else number, register)
+            if self.is_aborted:
+                # The increment may have been abandoned, and the key of the previous step exists already.
+                break
             value = self.acknowledged[register]
             await self._write(
                 session, turn if self.is_strict else number, f"{self.steps}{number}/{value:07}", value
@@ -207,6 +215,9 @@ class Witness:
                 reply = await self._send(session, port, "PUT", target, data=str(value), headers=headers)
             if reply is not None:
                 self._wrote(key, value, reply, began)
+                break
+            if self.is_aborted:
+                # After Ctrl-C there may be no node left to take the write.
                 break
             if time.monotonic() > began + PATIENCE_S:
                 self.violations.append(f"{key}: nobody took it within {PATIENCE_S:g} s")
@@ -254,11 +265,13 @@ class Witness:
 
     # Afterwards.
 
+    def check_violations(self) -> None:
+        assert not self.violations, f"{len(self.violations)} violations, the first: {self.violations[:5]}"
+
+    @safety_check()
     def check(self, cluster: Cluster) -> None:
         """AssertionError unless no reader saw anything stale and every running node holds what was acknowledged."""
-        assert [] == self.violations[:5], (
-            f"{len(self.violations)} violations, the first: {self.violations[:5]}"
-        )
+        self.check_violations()
         for node in cluster.running():
             lost = self.lost_on(node)
             assert {} == lost, f"{node.name} lost {len(lost)} of {len(self.acknowledged)}"
@@ -296,7 +309,12 @@ def equal_digests(cluster: Cluster) -> bool:
 def witnessed(cluster: Cluster, work: Callable[[Witness], None], nodes=None, **options) -> Witness:
     """Run an action under load at these nodes, by default all, and check for lost writes and stale reads."""
     witness = Witness([node.http for node in nodes or cluster.nodes.values()], **options)
-    asyncio.run(witness.watch(lambda: work(witness)))
+    try:
+        asyncio.run(witness.watch(lambda: work(witness)))
+    except Exception:
+        # A violation stops strict writers, so the action sees only a missed deadline, which would be retried.
+        witness.check_violations()
+        raise
     witness.check(cluster)
     return witness
 

@@ -16,6 +16,7 @@ from raftreg.state.features.acl import AclModeSet, PolicyPut, TokenPut
 from raftreg.tls.server import ServedCertificate
 from raftreg.versions import LEVEL_MAX
 from tests.asynchronous import async_test, until
+from tests.failures import safety_check
 from tests.http.test_bypass import DATE, Wire, turns
 from tests.http.test_listener import get
 from tests.http.test_response_cache import ADMIN, run
@@ -136,7 +137,8 @@ async def test_enabling_acls_reauthorizes_waiting_clients(cluster, leader, follo
         client.say(waiting(leader))
     await leader.registry.write(AclModeSet("deny"))
     await leader.registry.write(KVSet("a", b"treasure"))
-    await until(lambda: all(b" 403 " in client.answers for client in some))
+    with safety_check():
+        await until(lambda: all(b" 403 " in client.answers for client in some))
     assert not any(b"treasure" in client.answers for client in some)
 
 

@@ -80,6 +80,12 @@ class Gateway:
             writer.close()
 
 
+class _ClosingSocket(ssl.SSLSocket):
+    def __del__(self):
+        # If the peer has already reset a connection, `accept` raises an error and drops the socket unclosed.
+        self.close()
+
+
 class FixedResponse(WebServer):
     """A web server that has one response to everything. With `certificate` it serves HTTPS."""
 
@@ -90,6 +96,7 @@ class FixedResponse(WebServer):
         self._response = status, body.encode(), {}
         if certificate is not None:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            context.sslsocket_class = _ClosingSocket
             context.load_cert_chain(*certificate)
             self.socket = context.wrap_socket(self.socket, server_side=True, do_handshake_on_connect=False)
 

@@ -15,6 +15,7 @@ from raftreg.client import AsyncClient, Client, MeshIdentity, Refused
 from tests.asynchronous import until
 from tests.dev_node import DevNode
 from tests.e2e.cluster import request, wait_until
+from tests.failures import safety_check
 from tests.mesh.harness import CONFIGURATION, ROTATE
 from tests.web_server import WebServer
 
@@ -74,12 +75,14 @@ def test_calls_follow_the_intentions(node):
         assert [server.call(context) for context in contexts] == ["web", "Web", 403]
         set_intentions(node, "*", web="allow", ALL="allow")
         set_intentions(node, "db", WEB="deny")
-        wait_until(
-            "the new rules", lambda: [server.call(context) for context in contexts] == [403, 403, "api"]
-        )
+        with safety_check():
+            wait_until(
+                "the new rules", lambda: [server.call(context) for context in contexts] == [403, 403, "api"]
+            )
         assert 403 == server.call(registry.identity("web-sidecar-proxy").client_context("db"))
         set_intentions(node, "db", ALL="deny")
-        wait_until("the wildcard", lambda: [server.call(context) for context in contexts] == [403] * 3)
+        with safety_check():
+            wait_until("the wildcard", lambda: [server.call(context) for context in contexts] == [403] * 3)
 
 
 def test_the_handshake_rejects_other_services_and_other_authorities(node):
@@ -129,9 +132,10 @@ def test_contexts_follow_a_rotation_and_drop_a_revoked_root(node):
         wait_until("the new leaf", lambda: "".join(server.identity._credentials()).count("BEGIN CERT") == 4)
         assert (server.call(context), server.call(outdated)) == ("web", "web")
         request(node.port, "POST", f"{ROTATE}?revoke")
-        wait_until(
-            "the revocation", lambda: (server.call(context), server.call(outdated)) == ("web", "rejected")
-        )
+        with safety_check():
+            wait_until(
+                "the revocation", lambda: (server.call(context), server.call(outdated)) == ("web", "rejected")
+            )
 
 
 def test_an_open_connection_follows_the_intentions_of_a_new_cluster():
@@ -162,7 +166,8 @@ def test_an_open_connection_follows_the_intentions_of_a_new_cluster():
                     assert server.call(outdated) == "rejected"
                     assert status(connection) == 200
                     set_intentions(second, "db", web="deny")
-                    wait_until("the deny", lambda: status(connection) == 403)
+                    with safety_check():
+                        wait_until("the deny", lambda: status(connection) == 403)
 
 
 @pytest.mark.slow

@@ -8,6 +8,7 @@ import pytest
 from playwright.sync_api import Browser, Page
 
 from tests.dev_node import DevNode
+from tests.failures import DeadlineMissed
 from tests.ui.chromium import needs_chromium
 
 pytestmark = needs_chromium
@@ -54,7 +55,8 @@ def test_diff_of_long_texts_is_fast(modules):
         return [lines.length, performance.now() - begin]"""
     count, took_ms = _call(modules, "diff.js", body)
     assert 40_000 == count
-    assert took_ms < 2000
+    if took_ms > 2000:
+        raise DeadlineMissed(f"the comparison froze the page for {took_ms:.0f} ms")
 
 
 def test_diff_keeps_three_lines_of_context(modules):

@@ -45,6 +45,7 @@ def run(cluster: Cluster, *workloads: str, seconds: float = 0.5) -> Finished:
 def test_a_correct_cluster_passes_every_check(raftreg: bool) -> None:
     for seconds in (1.5, 10.0):  # A busy machine gets few calls done, and a check may have no evidence.
         finished = run(Cluster(raftreg=raftreg), *ALL_WORKLOADS, seconds=seconds)
+        assert [] == [each for each in finished.verdicts if each.outcome is VerdictKind.FAIL]
         if all_passed(finished.verdicts):
             break
     assert [] == [each for each in finished.verdicts if each.outcome is not VerdictKind.PASS]

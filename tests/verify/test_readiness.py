@@ -17,6 +17,7 @@ from raftreg.verify.remote_cluster import Remote
 from raftreg.verify.run import RECOVERY, verify
 from raftreg.verify.summary import document
 from tests.e2e.cluster import free_ports
+from tests.failures import DeadlineMissed
 from tests.verify.server import Cluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
@@ -48,7 +49,8 @@ def test_unreachable_cluster_exits_with_1_and_no_report(tmp_path: Path) -> None:
     for port in (one, other):
         assert f"nothing listens at http://127.0.0.1:{port} (connection refused)" in result.output
     assert "is a node running there?" in result.output
-    assert clock.now() - began < 30.0
+    if clock.now() - began > 30.0:
+        raise DeadlineMissed("the command kept waiting for the nodes")
     assert not page.exists()
 
 

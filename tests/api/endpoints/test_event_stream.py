@@ -204,12 +204,22 @@ async def test_bursts_of_changes_are_delivered_in_batches(node: Node):
         begun = loop.time()
         writer = asyncio.ensure_future(_write_often(node, 40))
         assert b'"Key":"0"' in await anext(reader.response.stream)
-        assert loop.time() - begun < event_buffer.PAUSE_S
         groups = 1
         while b'"Key":"39"' not in await anext(reader.response.stream):
             groups += 1
         await writer
         assert groups <= (loop.time() - begun) / event_buffer.PAUSE_S + 1
+
+
+@pytest.mark.real_time
+@async_test(run)
+async def test_the_first_change_does_not_wait_for_a_batch(node: Node, *, monkeypatch):
+    # Longer than this test waits.
+    monkeypatch.setattr(event_buffer, "PAUSE_S", 30.0)
+    async with EventReader(node) as reader, asyncio.timeout(4):
+        await reader.next("progress")
+        chunk, _ = await asyncio.gather(anext(reader.response.stream), _write_often(node, 1))
+        assert b'"Key":"0"' in chunk
 
 
 async def _write_often(node: Node, count: int) -> None:

@@ -284,14 +284,14 @@ async def test_failed_acquire_wakes_no_blocking_query(node: Node) -> None:
 @pytest.mark.real_time
 @async_test(run)
 async def test_lock_delay_blocks_the_next_acquire(node: Node) -> None:
-    one, two = await create(node, LockDelay="300ms"), await create(node)
+    one, two = await create(node, LockDelay="2s"), await create(node)
     for key in ("a", "b"):
         await node.put(f"/v1/kv/{key}?acquire={one}", b"x")
     await node.put(f"/v1/kv/b?release={one}", b"x")
     await node.sessions.step()
     await node.put(f"/v1/session/destroy/{one}")
     wait_s = await node.sessions.step()
-    assert 0.0 < wait_s <= 0.3
+    assert 0.0 < wait_s <= 2.0
     assert (200, "false") == told(await node.put(f"/v1/kv/a?acquire={two}", b"y"))
     assert (200, "true") == told(await node.put("/v1/kv/a", b"plain"))
     assert (200, "true") == told(await node.put(f"/v1/kv/b?acquire={two}", b"y"))

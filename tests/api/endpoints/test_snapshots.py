@@ -15,6 +15,7 @@ from raftreg.versions import LEVEL_MAX
 from tests.access.test_tables import close, guarded
 from tests.api.in_process import NODE, Node, run
 from tests.asynchronous import async_test, until
+from tests.failures import safety_check
 from tests.state.restores import index_of, restore_commands
 from tests.state.test_restore import apply_all
 
@@ -161,6 +162,7 @@ async def test_a_restore_that_enables_acls_succeeds_without_a_token(node):
     guarded(fresh)
     await fresh.registry.write(LevelRaise(LEVEL_MAX))
     restoring = asyncio.ensure_future(fresh.put("/v1/snapshot", body))
-    await until(lambda: fresh.registry.state.acl.mode == "deny")
+    with safety_check():
+        await until(lambda: fresh.registry.state.acl.mode == "deny")
     await fresh.register_itself()
     assert 200 == (await restoring).status

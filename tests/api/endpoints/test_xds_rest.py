@@ -40,9 +40,10 @@ async def test_poll_is_held_until_its_endpoints_change(node: Node):
 async def test_unchanged_poll_returns_before_the_client_times_out(node: Node):
     version = (await ask(node)).json["version_info"]
     began = asyncio.get_running_loop().time()
-    assert 304 == (await ask(node, version)).status
-    assert 304 == (await ask(node, version, {"x-envoy-expected-rq-timeout-ms": "200"})).status
-    assert 0.1 < asyncio.get_running_loop().time() - began < 2
+    async with asyncio.timeout(2):
+        assert 304 == (await ask(node, version)).status
+        assert 304 == (await ask(node, version, {"x-envoy-expected-rq-timeout-ms": "200"})).status
+    assert 0.1 < asyncio.get_running_loop().time() - began
 
 
 @async_test(run)
