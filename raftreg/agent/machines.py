@@ -31,7 +31,7 @@ async def find_machine(
     try:
         # A handler may start outside a task, and a timeout needs one.
         resolved = await asyncio.create_task(asyncio.wait_for(resolve(address), _LOOKUP_S))
-    except TimeoutError:
+    except (TimeoutError, BlockingIOError):
         return address
     except OSError:
         # A name that the node cannot resolve is usually what the sender calls itself.

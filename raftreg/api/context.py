@@ -14,7 +14,7 @@ from raftreg.api.hints import Hints
 from raftreg.api.logins.jwks import KeyCache
 from raftreg.api.rejected_registrations import RejectedRegistrations
 from raftreg.api.schema.event_stream import EventViews
-from raftreg.checks.dial import HostResolver
+from raftreg.checks.host_names import HostResolver
 from raftreg.clock import Clock
 from raftreg.datacenters import Datacenters
 from raftreg.datacenters.export_scheduler import ExportScheduler

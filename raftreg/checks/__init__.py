@@ -6,8 +6,7 @@
   Probing resumes after a restart or restore, and follows a check that moves to another node.
 * A status change is written immediately, conditional on the probed record being unchanged. So a result never overwrites
   a new definition, a move or a deregistration. A node that was paused or cut off meanwhile probes again first.
-* A change of output alone is not replicated; only the probing node shows it. The exception is the first output of a
-  check that has never passed.
+* A change of output alone is replicated only for a failing check, and at a limited rate (see `output_updates`).
 * Unresponsive targets do not delay responsive ones: slow and new checks share half of the slots, and are probed less
   often if those run out. If more checks than slots hang at once, the others are delayed once.
 * Probes never block the event loop: names are resolved in threads, and probes start in small batches.

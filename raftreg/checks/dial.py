@@ -5,143 +5,22 @@ Error messages match those of Go's net and crypto packages, which operators know
 
 import asyncio
 import errno
-import ipaddress
 import os
-import queue
 import socket
 import ssl
-import threading
 from collections.abc import Awaitable, Callable
+from itertools import product
 from pathlib import Path
 from typing import Final, TypeVar
 
+from raftreg.checks.host_names import HostResolver
 from raftreg.errors import ConfigError
 from raftreg.formats.addresses import Address
 from raftreg.model import Probe
-from raftreg.runtime.lru_cache import put_bounded
 from raftreg.structs import MutableStruct
-from raftreg.tls.client import trust_like_go
+from raftreg.tls.client import load_client_certificate, trust_like_go
 
 T = TypeVar("T")
-
-# --- Name resolution, in threads because getaddrinfo blocks
-#
-# Concurrent requests for one name share a lookup. Names whose last lookup was slow use a separate thread pool, so that
-# they do not delay others. The threads are daemons, so a hung lookup does not delay exit.
-
-THREADS_MAX: Final = 8  # per pool: one for fast names, one for slow ones
-SLOW_S: Final = 1.0
-SLOW_NAMES_MAX: Final = 10_000
-
-Lookup = Callable[[str], list[str]]
-
-
-def lookup(host: str) -> list[str]:
-    """Return a host's addresses in order of preference. Blocks. Raises OSError if there are none."""
-    found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    return list(dict.fromkeys(str(entry[4][0]) for entry in found))
-
-
-class HostResolver:
-    """Resolves names for all probes of a node."""
-
-    def __init__(self, lookup: Lookup = lookup) -> None:
-        self._lookup = lookup
-        self._running: dict[str, asyncio.Future[list[str]]] = {}
-        self._slow_hosts: dict[str, None] = {}
-        self._pools = (_Threads(), _Threads())
-
-    async def addresses(self, host: str) -> list[str]:
-        """Return a host's addresses; an IP address resolves to itself. Raises OSError if there are none."""
-        if is_address(host):
-            return [host]
-        running = self._running.get(host)
-        if running is None:
-            running = self._running[host] = self._begin(host)
-        # A caller that is cancelled must not cancel the lookup for the others.
-        return await asyncio.shield(running)
-
-    def close(self) -> None:
-        """Stop the threads after their current lookups."""
-        for pool in self._pools:
-            pool.close()
-
-    def _begin(self, host: str) -> asyncio.Future[list[str]]:
-        loop = asyncio.get_running_loop()
-        future: asyncio.Future[list[str]] = loop.create_future()
-        began = loop.time()
-
-        def tell(found: list[str] | None, error: OSError | None) -> None:
-            self._running.pop(host, None)
-            self._slow_hosts.pop(host, None)
-            if loop.time() - began > SLOW_S:
-                put_bounded(self._slow_hosts, host, None, SLOW_NAMES_MAX)
-            if error is None:
-                future.set_result(found or [])
-            else:
-                future.set_exception(error)
-                future.exception()  # Python logs an exception that is never retrieved.
-
-        def work() -> None:
-            found = None
-            failure = None
-            try:
-                found = self._lookup(host)
-            except OSError as error:
-                failure = error
-            except UnicodeError:
-                failure = socket.gaierror(socket.EAI_NONAME, "no such host")
-            if not loop.is_closed():
-                loop.call_soon_threadsafe(tell, found, failure)
-
-        self._pools[host in self._slow_hosts].do(work)
-        return future
-
-
-class _Threads:
-    """Daemon threads for lookups, which start when they are needed."""
-
-    def __init__(self) -> None:
-        self._work: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
-        self._count = 0
-        self._idle = 0
-        self._lock = threading.Lock()
-
-    def do(self, work: Callable[[], None]) -> None:
-        """Run the work in the next free thread."""
-        self._work.put(work)
-        with self._lock:
-            needs_thread = self._work.qsize() > self._idle and self._count < THREADS_MAX
-            self._count += needs_thread
-        if needs_thread:
-            threading.Thread(target=self._run, name="lookup", daemon=True).start()
-
-    def close(self) -> None:
-        for _ in range(self._count):
-            self._work.put(None)
-
-    def _run(self) -> None:
-        while True:
-            with self._lock:
-                self._idle += 1
-            work = self._work.get()
-            with self._lock:
-                self._idle -= 1
-            if work is None:
-                return
-            try:
-                work()
-            except RuntimeError:  # the loop was closed meanwhile
-                return
-
-
-def is_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host.partition("%")[0])
-    except ValueError:
-        return False
-    return True
-
 
 TIMED_OUT: Final = "i/o timeout"
 # Errors that mean local resource exhaustion, not a failing target.
@@ -161,11 +40,15 @@ class NotProbed(Exception):
 
 
 class TargetUnreachable(ProbeFailed):
-    """No response came from the target. Another member may still reach it."""
+    """No connection to the target was opened. Another member may still reach it."""
 
 
 class DialTimedOut(TargetUnreachable):
     """The connection was not established in time."""
+
+
+class HandshakeTimedOut(ProbeFailed):
+    """The target accepted the connection, but did not finish the TLS handshake in time."""
 
 
 class Attempt(MutableStruct):
@@ -234,7 +117,7 @@ async def dial(
                 failure = ProbeFailed if isinstance(error, ConnectionError) else TargetUnreachable
                 first = first or failure(f"{attempt.where}: {_reason(error)}")
     except TimeoutError:
-        raise first or DialTimedOut(f"{attempt.where}: {TIMED_OUT}") from None
+        raise TargetUnreachable(f"{attempt.where}: {TIMED_OUT}") from None
     raise first or ProbeFailed(f"dial {network}: lookup {target.host}: no such host")
 
 
@@ -243,6 +126,8 @@ async def _addresses(resolver: HostResolver, network: str, host: str) -> list[st
         return await resolver.addresses(host)
     except TimeoutError:
         raise
+    except BlockingIOError as error:
+        raise NotProbed(error.strerror) from None
     except OSError:
         check_files()
         raise TargetUnreachable(f"dial {network}: lookup {host}: no such host") from None
@@ -282,12 +167,35 @@ NOT_TLS: Final = "tls: first record does not look like a TLS handshake"
 
 
 class TLSContexts:
-    """Shared TLS contexts. Each is built on first use, in a thread, because loading system CAs is slow."""
+    """Shared TLS contexts. Without `load`, each is built on first use, in a thread, because loading CAs is slow."""
 
     def __init__(self, ca_file: Path | None = None) -> None:
         """`ca_file`: certificates to trust besides those that the system trusts."""
         self._ca_file = ca_file
         self._context_tasks: dict[tuple[bool, bool], asyncio.Task[ssl.SSLContext]] = {}
+        self._loaded: dict[tuple[bool, bool], ssl.SSLContext] = {}
+        self._loaded_contents: list[bytes | None] = [None, None, None]
+
+    def load(self, ca_file: Path | None, cert_file: Path | None, key_file: Path | None) -> bool:
+        """Use these files from now on, and return whether their contents have changed. Blocks.
+
+        Raises ConfigError, and then keeps the previous contexts.
+        """
+        if (cert_file is None) != (key_file is None):
+            raise ConfigError("Set both check-cert-file and check-key-file, or neither.")
+        files = {"check-ca-file": ca_file, "check-cert-file": cert_file, "check-key-file": key_file}
+        contents = [_read_file(setting, file) for setting, file in files.items()]
+        if contents == self._loaded_contents:
+            return False
+        contexts = {}
+        for skip_verify, http2 in product((False, True), repeat=2):
+            context = make_context(ca_file, skip_verify=skip_verify, http2=http2)
+            if cert_file is not None:
+                load_client_certificate(context, str(cert_file), str(key_file))
+            contexts[skip_verify, http2] = context
+        self._loaded = contexts
+        self._loaded_contents = contents
+        return True
 
     async def get(self, *, skip_verify: bool, http2: bool = False) -> ssl.SSLContext:
         """Return a client context. `skip_verify` disables verification, and `http2` offers h2 through ALPN.
@@ -295,6 +203,8 @@ class TLSContexts:
         Raises NotProbed if the CA certificates have become unreadable.
         """
         key = (skip_verify, http2)
+        if self._loaded:
+            return self._loaded[key]
         if key not in self._context_tasks:
             check_files()  # Without a free file descriptor, Python silently loads no CAs.
             making = asyncio.to_thread(make_context, self._ca_file, skip_verify=skip_verify, http2=http2)
@@ -308,9 +218,16 @@ class TLSContexts:
             raise NotProbed(str(error)) from None
 
 
+def _read_file(setting: str, file: Path | None) -> bytes | None:
+    try:
+        return None if file is None else file.read_bytes()
+    except OSError as error:
+        raise ConfigError(f"{setting}: {file} cannot be read: {error.strerror}") from None
+
+
 def make_context(ca_file: Path | None, *, skip_verify: bool, http2: bool = False) -> ssl.SSLContext:
     """Make a client context. Raises ConfigError if the file has no certificates."""
-    context = ssl.create_default_context()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if skip_verify else ssl.create_default_context()
     trust_like_go(context)
     if http2:
         context.set_alpn_protocols(["h2"])
@@ -362,6 +279,13 @@ class Connector:
         self._speaks_http2 = speaks_http2
         self._resolver = resolver
         self._contexts = contexts
+        self._slow_host = ""  # set if the last lookup took more than half of the time
+
+    def timed_out(self, text: str) -> ProbeFailed:
+        """Return the error for a timeout on the last connection: the target's fault, unless the lookup was slow."""
+        if self._slow_host:
+            return TargetUnreachable(f"{text}: lookup {self._slow_host} took most of the timeout")
+        return ProbeFailed(text)
 
     async def connect(
         self,
@@ -375,7 +299,7 @@ class Connector:
         """Connect, with TLS if `tls` is set. `deadline` is in event loop time.
 
         `host_name` is the name that the certificate must have, if that is not the target's host.
-        Raises TLSFailed, and the errors of `dial`.
+        Raises TLSFailed, HandshakeTimedOut, and the errors of `dial`.
         """
         loop = asyncio.get_running_loop()
         context = None
@@ -385,16 +309,68 @@ class Connector:
             _check_name(name)
             context = await self._contexts.get(skip_verify=self._skip_verify, http2=self._speaks_http2)
 
+        halfway = (loop.time() + deadline) / 2
+        is_resolved = False
+        is_open = False
+
         async def connect(address: str) -> asyncio.Transport:
-            transport, _ = await loop.create_connection(
-                protocol, address, target.port, ssl=context, server_hostname=name
-            )
-            return transport
+            nonlocal is_resolved, is_open
+            if not is_resolved:
+                is_resolved = True
+                self._slow_host = target.host if address != target.host and loop.time() > halfway else ""
+            if context is None:
+                transport, _ = await loop.create_connection(protocol, address, target.port)
+                return transport
+            # Two steps, to tell an unreachable target from one that hangs in the handshake.
+            transport, handshake = await loop.create_connection(_Handshake, address, target.port)
+            is_open = True
+            return await handshake.run(transport, protocol(), context, name)
 
         try:
             return await dial(self._resolver, "tcp", target, deadline - loop.time(), connect)
         except ssl.SSLError as error:
             raise TLSFailed(tls_text(error, name or "")) from None
+        except DialTimedOut as error:
+            if is_open:
+                raise HandshakeTimedOut(str(error)) from None
+            raise
+
+
+class _Handshake(asyncio.Protocol):
+    """Starts TLS on a connection, and holds back what arrives until the probe's protocol has its transport."""
+
+    def __init__(self) -> None:
+        self._received = b""
+        self._protocol: asyncio.Protocol | None = None
+
+    async def run(
+        self, plain: asyncio.Transport, protocol: asyncio.Protocol, context: ssl.SSLContext, name: str | None
+    ) -> asyncio.Transport:
+        if self._received:  # A TLS server never speaks first.
+            plain.abort()
+            raise TLSFailed(NOT_TLS)
+        if plain.is_closing():
+            raise ConnectionResetError
+        transport = await asyncio.get_running_loop().start_tls(plain, self, context, server_hostname=name)
+        if transport is None or plain.is_closing():
+            # The server closed right after the handshake. The protocol decides whether that is a failure.
+            protocol.connection_lost(None)
+            return plain
+        self._protocol = protocol
+        protocol.connection_made(transport)
+        if self._received:
+            protocol.data_received(self._received)
+        return transport
+
+    def data_received(self, data: bytes) -> None:
+        if self._protocol is None:
+            self._received += data
+        else:
+            self._protocol.data_received(data)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if self._protocol is not None:
+            self._protocol.connection_lost(exc)
 
 
 def _check_name(name: str) -> None:

@@ -7,8 +7,9 @@ from typing import Final
 
 from msgspec import field
 
-from raftreg.checks.dial import HostResolver, TLSContexts
+from raftreg.checks.dial import TLSContexts
 from raftreg.checks.grpc import GRPCProbe, H2PingProbe
+from raftreg.checks.host_names import HostResolver
 from raftreg.checks.http import HTTPProbe
 from raftreg.checks.result import CheckOutcome
 from raftreg.checks.script import ScriptProbe
@@ -54,6 +55,10 @@ class ProbeFactory:
             case "script":
                 return ScriptProbe(probe, self._settings.environ, enabled=self._settings.scripts)
         raise ValueError(f"there is no probe for checks of kind {probe.kind!r}")
+
+    def load_tls(self, ca_file: Path | None, cert_file: Path | None, key_file: Path | None) -> bool:
+        """Replace the CAs and the client certificate of all probes. See `TLSContexts.load`."""
+        return self._contexts.load(ca_file, cert_file, key_file)
 
     def close(self) -> None:
         self._resolver.close()

@@ -14,13 +14,14 @@ from urllib.parse import unquote
 from raftreg.checks.dial import (
     Connector,
     DialTimedOut,
-    HostResolver,
+    HandshakeTimedOut,
     ProbeFailed,
     TargetUnreachable,
     TLSContexts,
     TLSFailed,
     split_target,
 )
+from raftreg.checks.host_names import HostResolver
 from raftreg.checks.result import CheckOutcome
 from raftreg.formats.addresses import Address
 from raftreg.formats.durations import format_duration
@@ -100,7 +101,9 @@ class GRPCProbe:
         request = _headers("https" if self._uses_tls else "http", place), _request(service)
         try:
             await exchange(self._connector, target, self._timeout_s, call, request, tls=self._uses_tls)
-        except (TimeoutError, DialTimedOut):
+        except (TimeoutError, HandshakeTimedOut):
+            raise self._connector.timed_out(str(_rpc_error(4, "context deadline exceeded"))) from None
+        except DialTimedOut:
             raise TargetUnreachable(str(_rpc_error(4, "context deadline exceeded"))) from None
         except TLSFailed as error:
             raise _unavailable(f"authentication handshake failed: {error}") from None
@@ -213,7 +216,7 @@ class H2PingProbe:
             await exchange(self._connector, target, self._timeout_s, call, None, tls=self._uses_tls)
         except TimeoutError:
             text = f"{self._text} did not answer a PING within {format_duration(self._timeout_s)}"
-            raise TargetUnreachable(f"HTTP/2 ping failed: {text}") from None
+            raise self._connector.timed_out(f"HTTP/2 ping failed: {text}") from None
         except ProbeFailed as error:
             raise error.reworded(f"HTTP/2 ping failed: {error}") from None
         if call.code:

@@ -14,17 +14,19 @@ from raftreg.checks.dial import (
     NOT_TLS,
     Connector,
     DialTimedOut,
-    HostResolver,
+    HandshakeTimedOut,
     ProbeFailed,
     TargetUnreachable,
     TLSContexts,
     TLSFailed,
     system_text,
 )
+from raftreg.checks.host_names import HostResolver
 from raftreg.checks.localhost import is_localhost, was_localhost
 from raftreg.checks.result import CheckOutcome, Tail, output_max
 from raftreg.formats.addresses import Address
 from raftreg.formats.lazy_regex import lazy_pattern
+from raftreg.formats.url_passwords import hide_password
 from raftreg.model import Probe, Status
 from raftreg.structs import FrozenStruct
 
@@ -250,7 +252,12 @@ def parse_target(url: str) -> HttpTarget:
         parts = urlsplit(url)
         port = _port(parts.netloc, parts)
     except ValueError as error:
-        raise BadDefinition(f"parse {quoted(url)}: {error}") from None
+        public_url = hide_password(url)
+        # The error may quote a part of the password.
+        reason = (
+            error if public_url == url else "invalid URL; check the port, and percent-encode the password"
+        )
+        raise BadDefinition(f"parse {quoted(public_url)}: {reason}") from None
     if parts.scheme not in _PORTS:
         raise ProbeFailed(f'unsupported protocol scheme "{parts.scheme}"')
     if not parts.hostname:
@@ -270,6 +277,13 @@ def parse_target(url: str) -> HttpTarget:
         uri=uri,
         credentials=credentials,
     )
+
+
+def _redirect_target(current: HttpTarget, location: str) -> HttpTarget:
+    try:
+        return parse_target(urljoin(current.url, location))
+    except ValueError:
+        raise ProbeFailed(f"failed to parse Location header {quoted(hide_password(location))}") from None
 
 
 def _check_url(url: str) -> None:
@@ -314,6 +328,7 @@ class HTTPProbe:
     def __init__(self, probe: Probe, resolver: HostResolver, contexts: TLSContexts) -> None:
         options = probe.options or {}
         self._url = str(options.get("HTTP", ""))
+        self._public_url = hide_password(self._url)
         self._method = str(options.get("Method", "")) or "GET"
         self._headers = _headers(options.get("Header"))
         self._was_localhost = was_localhost(self._headers)
@@ -332,11 +347,11 @@ class HTTPProbe:
         except BadDefinition:
             raise
         except TooManyRedirects as error:
-            raise ProbeFailed(f"Get {quoted(error.location)}: {error}") from None
+            raise ProbeFailed(f"Get {quoted(hide_password(error.location))}: {error}") from None
         except ProbeFailed as error:
-            raise error.reworded(f"{self._method.capitalize()} {quoted(self._url)}: {error}") from None
+            raise error.reworded(f"{self._method.capitalize()} {quoted(self._public_url)}: {error}") from None
         reason = f"{result.status} {result.reason}".rstrip()
-        output = f"HTTP {self._method} {self._url}: {reason} Output: {result.body.text}"
+        output = f"HTTP {self._method} {self._public_url}: {reason} Output: {result.body.text}"
         return CheckOutcome(_status_of(result.status), output)
 
     async def _fetch(self) -> ResponseReader:
@@ -351,7 +366,7 @@ class HTTPProbe:
             if not self._follow_redirects or result.location is None or not is_redirect:
                 return result
             before = target
-            target = parse_target(urljoin(target.url, result.location))
+            target = _redirect_target(target, result.location)
             if is_localhost(target.address.host) and (self._was_localhost or not result.is_from_this_machine):
                 # A server that says `localhost` means its own machine.
                 address = Address(before.address.host, target.address.port)
@@ -384,9 +399,9 @@ class HTTPProbe:
             )
             async with asyncio.timeout_at(self._deadline):
                 await done
-        except TimeoutError:
+        except (TimeoutError, HandshakeTimedOut):
             if not reader.has_head:
-                raise TargetUnreachable(_TIMEOUT_ERROR) from None
+                raise self._connector.timed_out(_TIMEOUT_ERROR) from None
         except DialTimedOut:
             raise TargetUnreachable(_TIMEOUT_ERROR) from None
         except TLSFailed as error:

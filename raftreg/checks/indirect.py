@@ -7,10 +7,13 @@ from zlib import crc32
 
 from raftreg.checks.result import CheckOutcome
 from raftreg.checks.tcp import TIMEOUT_S
-from raftreg.model import Check
-from raftreg.model.probe_targets import is_probed
+from raftreg.formats.lazy_regex import lazy_pattern
+from raftreg.model import Check, Service
+from raftreg.model.instances import fold_address, service_source
+from raftreg.model.probe_targets import is_probed, target_of
 from raftreg.registry import PeerStatus, Registry
-from raftreg.state.member_machine import has_own_machine, needs_member
+from raftreg.state.host import Host
+from raftreg.state.member_machine import has_own_machine, is_at_address_of, needs_member
 from raftreg.state.outages import outage_of
 from raftreg.state.queries import CheckById
 from raftreg.versions import MEMBER_CALLS
@@ -19,6 +22,10 @@ PROBE_CALL: Final = "probe"
 HELPERS_MAX: Final = 2  # One of them may have failed, or lack the same route.
 _ROUND_TRIP_S: Final = 0.5
 _OVERTIME_S: Final = 0.2  # A UDP probe without a reply passes only when its timeout has ended.
+# The default bridges of Docker and Podman, and link-local addresses.
+_MACHINE_LOCAL: Final = lazy_pattern(r"(?i)(172\.17|10\.88|169\.254)\.|\[fe80:")
+# Docker takes further bridges from this range, which real networks use too.
+_DOCKER_POOL: Final = lazy_pattern(r"172\.(1[89]|2[0-9]|3[01])\.")
 
 # Probes a check once. Returns None if this node lacks the resources.
 ProbeOnce = Callable[[Check], Awaitable[CheckOutcome | None]]
@@ -59,7 +66,10 @@ class IndirectProbes:
     async def confirm(
         self, check: Check, failure: CheckOutcome, helpers: Sequence[PeerStatus]
     ) -> CheckOutcome | None:
-        """Return the best result of a helper, `failure` if none reached the target, or None if none responded."""
+        """Return `failure` if no helper reached the target, or None if none responded.
+
+        Otherwise the first helper that reached it decides. The best of several results would hide a flaky target.
+        """
         call = self._registry.consensus.member_calls.call
         request = [check.node, check.id, check.modify_index]
         timeout_s = _timeout_s(check) + _ROUND_TRIP_S
@@ -68,12 +78,10 @@ class IndirectProbes:
         try:
             for pending in calls:
                 match await pending:
-                    case ["critical", output]:
-                        outcome = CheckOutcome("critical", output)
                     case [status, output]:
                         return CheckOutcome(status, output)
                     case []:
-                        outcome = outcome or failure
+                        outcome = failure
             return outcome
         finally:
             for pending in calls:
@@ -105,7 +113,22 @@ class IndirectProbes:
         if not has_own_machine(host):
             return True
         service = host.services.get(check.service_id)
-        return service is not None and not needs_member(host, service)
+        if service is None or needs_member(host, service):
+            return False
+        # No network lies between a member and its own machine, so another member cannot know better.
+        return not is_at_address_of(host, service) and not _is_machine_local(host, service, check)
+
+
+def _is_machine_local(host: Host, service: Service, check: Check) -> bool:
+    """Return whether the target's address probably means something else on each machine."""
+    target = target_of(check)
+    # If the member has an address in the same /16, that is a real network.
+    if target.split(".")[:2] == host.node.address.split(".")[:2]:
+        return False
+    if _MACHINE_LOCAL.match(target):
+        return True
+    is_from_member = service_source(service) == fold_address(host.node.address)
+    return is_from_member and _DOCKER_POOL.match(target) is not None
 
 
 def _timeout_s(check: Check) -> float:

@@ -13,6 +13,7 @@ from raftreg.checks.assignment import Assignment, aimed_at_origin, is_on_wrong_m
 from raftreg.checks.dial import RESOURCE_ERRNOS, NotProbed, ProbeFailed, TargetUnreachable
 from raftreg.checks.factory import KINDS, Ask
 from raftreg.checks.indirect import IndirectProbes
+from raftreg.checks.output_updates import OutputUpdates
 from raftreg.checks.reports import NoteOutput, Reports
 from raftreg.checks.result import CheckOutcome
 from raftreg.checks.schedule import SLOW_S, Slots, next_time
@@ -69,8 +70,8 @@ class ProbedCheck:
     """The probing state of one check. It is replaced when the check's definition changes."""
 
     __slots__ = (
-        "ask", "check", "due", "indirect_after", "indirect_task", "interval_s", "is_slow", "key", "passed_at",
-        "repeats", "spreads", "task", "thresholds", "unconfirmed_failures", "wanted",
+        "ask", "check", "due", "indirect_after", "indirect_task", "interval_s", "is_slow", "key", "outputs",
+        "passed_at", "repeats", "spreads", "task", "thresholds", "unconfirmed_failures", "wanted",
     )  # fmt: skip
 
     def __init__(self, check: Check, probe: Probe, ask: Ask, *, settled: bool) -> None:
@@ -79,6 +80,7 @@ class ProbedCheck:
         self.ask = ask
         self.interval_s = max(probe.interval_s, INTERVAL_S_MIN)
         self.thresholds = Thresholds(probe, settled=settled)
+        self.outputs = OutputUpdates()
         self.due = 0.0
         self.spreads = False  # add jitter to the second probe, because the first was run early
         self.repeats = False  # the next probe repeats one whose result was not trusted
@@ -359,7 +361,7 @@ class Prober:
             self._start(freed[0], slow=freed[1])
 
     async def _probe(self, watched: ProbedCheck) -> None:
-        """Probe once. If the target does not respond, other members try it before the failure counts."""
+        """Probe once. If the target is unreachable, other members try it before the failure counts."""
         began = self._clock.now()
         watched.repeats = False
         had_contact = self._registry.consensus.has_leader() and not self._is_absent
@@ -399,7 +401,8 @@ class Prober:
             if not watched.thresholds.warns or check.status == "critical":
                 return
             outcome = replace(outcome, status="warning")
-        self._reports.report(check.id, check.probe, outcome, check.node, began)
+        writes_output = watched.outputs.take_due(check, outcome, self._clock.now())
+        self._reports.report(check.id, check.probe, outcome, check.node, began, writes_output=writes_output)
 
     def _defer_to_members(self, watched: ProbedCheck, failure: CheckOutcome, began: float) -> bool:
         """Start or join an indirect probe. Return False if the failure counts without one.

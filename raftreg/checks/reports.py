@@ -1,4 +1,4 @@
-"""Reports the results of probes. Status changes are replicated; output changes stay on this node."""
+"""Reports the results of probes. Status changes are replicated; most output changes stay on this node."""
 
 import asyncio
 import logging
@@ -30,6 +30,7 @@ class _Result(NamedTuple):
     probe: Probe
     outcome: CheckOutcome
     began: float  # -inf if this node was absent or had no leader then
+    writes_output: bool
 
 
 class Reports:
@@ -57,10 +58,12 @@ class Reports:
         outcome: CheckOutcome,
         node: str | None = None,
         began: float = math.inf,
+        *,
+        writes_output: bool = False,
     ) -> None:
         """Report a check's status. The result is discarded if the check's definition changes."""
         key = (fold(node or self._registry.node_name), check_id)
-        result = _Result(probe, outcome, began)
+        result = _Result(probe, outcome, began, writes_output)
         if key in self._newest:
             self._newest[key] = result
         elif self._update(key, result) is not None:
@@ -82,7 +85,7 @@ class Reports:
     def _update(self, key: CheckKey, result: _Result) -> CheckUpdate | None:
         """Return the write for a result, or None if the check has that status already, or another definition.
 
-        Two results are written even without a status change: the first failure of a new check, so that every node can
+        Two results are written even without a status change: a first or changed failure, so that every node can
         show the reason, and the first success while the registration node is down (see `state.outages`).
         """
         check = self._registry.local(CheckById(*key)).value
@@ -90,10 +93,10 @@ class Reports:
         outcome = result.outcome
         if check is None or check.probe != result.probe:
             return None
+        is_first_failure = not check.output and outcome.status != "passing"
+        writes_output = (result.writes_output or is_first_failure) and check.output != outcome.output
         # The index keeps this from overwriting a newer registration or move.
-        if check.status != outcome.status or (
-            not check.output and outcome.status != "passing" and outcome.output
-        ):
+        if check.status != outcome.status or writes_output:
             return CheckUpdate(check.node, check.id, outcome.status, outcome.output, check.modify_index)
         self._note(check, outcome.output)
         ends_hold = state.level >= REMOVAL_HOLDS and is_first_pass_in_outage(
@@ -137,6 +140,8 @@ class Reports:
                     return
                 try:
                     await self._registry.write(update)
+                    # Only once: a full quota shortens the output, which then never equals the result's.
+                    self._newest[key] = self._newest[key]._replace(writes_output=False)
                 except (NotApplied, OutcomeUnknown) as error:
                     log.debug("the status of check %s will be retried: %s", key[1], error)
                     await asyncio.sleep(RETRY_S)

@@ -13,7 +13,7 @@ class CheckOutcome(FrozenStruct, frozen=True):
 
     status: Status
     output: str
-    is_unreachable: bool = False  # The target did not respond, which may be the fault of this node's network.
+    is_unreachable: bool = False  # No connection was opened, which may be the fault of this node's network.
 
 
 class Tail:

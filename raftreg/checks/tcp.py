@@ -2,11 +2,11 @@
 
 import asyncio
 import socket
+from contextlib import suppress
 from typing import Final
 
 from raftreg.checks.dial import (
     Connector,
-    HostResolver,
     ProbeFailed,
     TargetUnreachable,
     TLSContexts,
@@ -14,11 +14,21 @@ from raftreg.checks.dial import (
     split_target,
     system_text,
 )
+from raftreg.checks.host_names import HostResolver
 from raftreg.checks.result import CheckOutcome
 from raftreg.formats.addresses import Address
 from raftreg.model import Probe
 
 TIMEOUT_S: Final = 10.0
+_CLOSE_S: Final = 0.5  # how long a TLS server gets to close its side
+
+
+class _CloseWatcher(asyncio.Protocol):
+    def __init__(self) -> None:
+        self.closed = asyncio.Event()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.closed.set()
 
 
 class TCPProbe:
@@ -39,9 +49,22 @@ class TCPProbe:
         if self._connector is None:
             await self._connect(target)
         else:
-            deadline = asyncio.get_running_loop().time() + self._timeout_s
-            (await self._connector.connect(asyncio.Protocol, target, deadline, tls=True)).abort()
+            await self._shake_hands(self._connector, target)
         return CheckOutcome("passing", f"TCP connect {self._text}: Success")
+
+    async def _shake_hands(self, connector: Connector, target: Address) -> None:
+        deadline = asyncio.get_running_loop().time() + self._timeout_s
+        watcher = _CloseWatcher()
+        transport = await connector.connect(lambda: watcher, target, deadline, tls=True)
+        try:
+            # In TLS 1.3 the client finishes first. Aborting now would fail the server's side of the handshake.
+            transport.close()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_CLOSE_S):
+                    await watcher.closed.wait()
+        finally:
+            if not watcher.closed.is_set():
+                transport.abort()
 
     async def _connect(self, target: Address) -> None:
         """Connect a plain socket. An asyncio transport would cost more, and most checks do not need it."""

@@ -98,6 +98,8 @@ class Config(FrozenStruct, frozen=True):
     member_grace_s: float = 60.0
     trusted_proxies: tuple[Network, ...] = ()
     max_feature_level: int | None = None  # None raises the level automatically
+    check_cert_file: Path | None = None
+    check_key_file: Path | None = None
 
     @property
     def https_address(self) -> Address | None:
@@ -291,6 +293,8 @@ def _config(
         enable_script_checks=values.get("enable-script-checks", bool),
         enable_local_script_checks=values.get("enable-local-script-checks", bool),
         check_ca_file=values.optional("check-ca-file", Path),
+        check_cert_file=values.optional("check-cert-file", Path),
+        check_key_file=values.optional("check-key-file", Path),
         log_level=values.get("log-level", str),
         log_json=values.get("log-json", bool),
         warnings=(*doubts, *(() if acl == "deny" else exposure(http, https, _address(values, "nacos")))),

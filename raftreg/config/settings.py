@@ -548,6 +548,20 @@ SETTINGS: tuple[Setting, ...] = (
         in_dev=True,
     ),
     Setting(
+        "check-cert-file",
+        "PEM file with the client certificate that checks present to targets that require mutual TLS.",
+        parse_path,
+        metavar="FILE",
+        in_dev=True,
+    ),
+    Setting(
+        "check-key-file",
+        "PEM file with the private key of `check-cert-file`.",
+        parse_path,
+        metavar="FILE",
+        in_dev=True,
+    ),
+    Setting(
         "member-grace",
         "How long a member may be absent before its instances move and its sessions need a renewal to stay. At "
         "least `read-timeout` plus 3 s.",

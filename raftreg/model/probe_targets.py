@@ -31,5 +31,13 @@ def is_local_check(check: Check) -> bool:
         return False
     if probe.kind == "script":
         return True
+    return _LOOPBACK_TARGET.match(target_of(check)) is not None
+
+
+def target_of(check: Check) -> str:
+    """Return the target of a network probe from its host on, or "" for other checks."""
+    probe = check.probe
+    if probe is None or probe.kind not in _TARGET_OPTIONS:
+        return ""
     target = (probe.options or {}).get(_TARGET_OPTIONS[probe.kind], "")
-    return _LOOPBACK_TARGET.match(_SCHEME_AND_USER.sub("", str(target))) is not None
+    return _SCHEME_AND_USER.sub("", str(target))

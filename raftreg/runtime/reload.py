@@ -25,6 +25,9 @@ SETTLE_S: Final = 0.5  # files unchanged for this long are assumed to be fully w
 _RELOADABLE: Final = frozenset(
     {
         "audit",
+        "check_ca_file",
+        "check_cert_file",
+        "check_key_file",
         "cluster_key",
         "cluster_key_file",
         "file",

@@ -10,6 +10,7 @@ import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -27,7 +28,6 @@ from raftreg.api.middleware import ListenerCalls, listener_calls
 from raftreg.api.protocols import HttpProtocol, all_routes, not_implemented
 from raftreg.api.routes import EAGER
 from raftreg.checks import ProbeFactory, Prober, ProbeSettings
-from raftreg.checks.dial import make_context
 from raftreg.clock import Clock
 from raftreg.config import Config, exposure
 from raftreg.config.dns import DOMAIN
@@ -197,7 +197,7 @@ class Frontends:
         unreachable = context.unreachable_checks
         text = "Checks whose targets this node cannot reach, although another member can."
         self._metrics.add_gauge("checks_unreachable", text, lambda: len(unreachable))
-        probes = ProbeFactory(_probe_settings(self._config))
+        probes = _create_probes(self._config, self._reloads)
         return Prober(self._access.registry, context.check_outputs.note, probes, self._metrics, unreachable)
 
     async def _start_nacos(self, parts: ComponentStack, context: ApiContext) -> None:
@@ -351,12 +351,21 @@ def _is_locked(registry: Registry, key: str) -> bool:
     return entry is not None and bool(entry.session)
 
 
-def _probe_settings(config: Config) -> ProbeSettings:
-    """Return the settings for health check probes. Raises ConfigError if `check-ca-file` is invalid."""
-    if config.check_ca_file is not None:
-        make_context(config.check_ca_file, skip_verify=False)
+def _create_probes(config: Config, reloads: Reloads) -> ProbeFactory:
+    """Return the factory for probes, whose TLS files are reloaded. Raises ConfigError if one is invalid."""
     scripts = config.enable_script_checks or config.enable_local_script_checks
-    return ProbeSettings(scripts=scripts, ca_file=config.check_ca_file)
+    probes = ProbeFactory(ProbeSettings(scripts=scripts))
+
+    def files(config: Config) -> tuple[Path | None, Path | None, Path | None]:
+        return config.check_ca_file, config.check_cert_file, config.check_key_file
+
+    async def reload(config: Config) -> str:
+        has_changed = await asyncio.to_thread(probes.load_tls, *files(config))
+        return "new certificates for health checks" if has_changed else ""
+
+    reloads.add("TLS setup of health checks", reload, files)
+    probes.load_tls(*files(config))
+    return probes
 
 
 def _log_listeners(config: Config, ports: tuple[int, int], dns: Address | None) -> None:

@@ -86,7 +86,7 @@ def client_tls(
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
     if certificate or key:
-        _load(context, certificate or str(key), key or str(certificate))
+        load_client_certificate(context, certificate or str(key), key or str(certificate))
     return ClientTls(context, server_name)
 
 
@@ -116,7 +116,7 @@ def trust_like_go(context: ssl.SSLContext) -> None:
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
 
 
-def _load(context: ssl.SSLContext, certificate: str, key: str) -> None:
+def load_client_certificate(context: ssl.SSLContext, certificate: str, key: str) -> None:
     def refuse_passphrase() -> str:
         raise ConfigError(
             f"The key {key} has a passphrase. To remove it, run `openssl pkey -in {key} -out new.pem`."

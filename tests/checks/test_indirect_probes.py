@@ -6,13 +6,15 @@ import socket
 
 import pytest
 
-from raftreg.checks.dial import HostResolver, ProbeFailed, TargetUnreachable, dial
+from raftreg.checks.dial import ProbeFailed, TargetUnreachable, dial
 from raftreg.checks.factory import ProbeFactory, ProbeSettings
+from raftreg.checks.host_names import HostResolver
 from raftreg.checks.indirect import HELPERS_MAX, IndirectProbes
 from raftreg.checks.prober import INDIRECT_PAUSE_S
 from raftreg.checks.result import CheckOutcome
 from raftreg.formats.addresses import Address
 from raftreg.model import Check, Probe, Service
+from raftreg.model.instances import SOURCE
 from raftreg.state.commands import LevelRaise
 from raftreg.versions import MEMBER_CALLS
 from tests.asynchronous import async_test
@@ -124,12 +126,59 @@ async def test_udp_packet_that_a_firewall_stops_has_not_reached_the_host(code, m
     assert (code != errno.ECONNREFUSED) == isinstance(failed.value, TargetUnreachable)
 
 
-@pytest.mark.parametrize(("option", "scheme"), [("HTTP", "http://"), ("GRPC", ""), ("H2PING", "")])
-async def test_silent_target_is_unreachable(option, scheme):
+@pytest.mark.slow
+@pytest.mark.real_time
+@pytest.mark.parametrize(
+    ("option", "scheme"),
+    [("HTTP", "http://"), ("HTTP", "https://"), ("GRPC", ""), ("H2PING", ""), ("TCP", "")],
+)
+async def test_target_that_accepts_and_hangs_was_reached(option, scheme):
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        options = {option: f"{scheme}127.0.0.1:{silent.getsockname()[1]}", "H2PingUseTLS": False}
-        with pytest.raises(TargetUnreachable):
-            await ProbeFactory(ProbeSettings()).make(Probe(option.lower(), timeout_s=0.05, options=options))()
+        target = f"{scheme}127.0.0.1:{silent.getsockname()[1]}"
+        options = {option: target, "H2PingUseTLS": False, "TCPUseTLS": True, "TLSSkipVerify": True}
+        with pytest.raises(ProbeFailed) as failed:
+            await ProbeFactory(ProbeSettings()).make(Probe(option.lower(), timeout_s=0.5, options=options))()
+    assert not isinstance(failed.value, TargetUnreachable)
+
+
+@async_test(run)
+async def test_second_helper_does_not_outvote_the_first(scene):
+    helpers = await fail_once(scene, error=CheckOutcome("passing", "ok"))
+    responses = [["critical", "hangs"], ["passing", "ok"]]
+
+    async def call(*_):
+        return responses.pop(0)
+
+    helpers.call = call
+    scene.answers["web"] = TIMED_OUT
+    await scene.at(3)
+    assert "critical" == scene.check("n1", "web").status
+
+
+@pytest.mark.parametrize(
+    ("target", "address", "source", "has_helpers"),
+    [
+        ("10.5.0.2", "member", "10.5.0.2", False),
+        ("172.17.0.2", "172.17.0.2", "172.17.0.2", False),
+        ("172.20.0.2", "172.20.0.2", "member", False),
+        ("172.20.0.2", "172.20.0.2", "172.20.0.2", True),
+        ("10.5.0.2", "10.5.0.2", "member", True),
+    ],
+)
+@async_test(run)
+async def test_containers_of_a_member_get_no_second_opinion(scene, *, target, address, source, has_helpers):
+    helpers = await fail_once(scene, error=ProbeFailed("refused"))
+    member = scene.registry.state.catalog.host("n1").node.address
+    extra = {SOURCE: source.replace("member", member)}
+    service = Service("n1", "app", "app", address=address.replace("member", member), extra=extra)
+    probe = Probe("http", interval_s=1, options={"HTTP": target})
+    await scene.register(
+        "n1", Check("n1", "app", "app", "passing", service_id="app", probe=probe), service=service
+    )
+    scene.answers[target] = TIMED_OUT
+    await scene.at(3)
+    await scene.at(4)
+    assert has_helpers == bool(helpers.calls)
 
 
 @pytest.mark.parametrize("service_id", ["", "without-address"])

@@ -1,12 +1,20 @@
 """Host name resolution: shared lookups and unresponsive name servers."""
 
 import asyncio
+import socket
 import threading
+import time
+from collections.abc import Iterator
 
 import pytest
 
-from raftreg.checks import dial
-from raftreg.checks.dial import THREADS_MAX, HostResolver
+from raftreg.checks import host_names
+from raftreg.checks.dial import NotProbed, TargetUnreachable, TLSContexts
+from raftreg.checks.grpc import GRPCProbe, H2PingProbe
+from raftreg.checks.host_names import HostResolver
+from raftreg.checks.http import HTTPProbe
+from raftreg.checks.tcp import TCPProbe
+from raftreg.model import Probe
 from tests.asynchronous import async_test
 from tests.checks.targets import run
 
@@ -52,28 +60,48 @@ async def test_failed_lookups_are_not_cached() -> None:
     resolver.close()
 
 
-def test_hanging_lookups_do_not_block_other_names(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(dial, "SLOW_S", 0.0)  # whatever takes any time is slow
+@pytest.fixture
+def stalled() -> Iterator[HostResolver]:
+    """A resolver whose lookups hang, except for the name `quick`."""
+    release = threading.Event()
 
-    async def scenario() -> None:
-        hold = threading.Event()
-        hangs = False
+    def lookup(host: str) -> list[str]:
+        if host != "quick":
+            release.wait(60)
+        return ["127.0.0.1"]
 
-        def lookup(host: str) -> list[str]:
-            if hangs and host != "quick":
-                hold.wait(10)
-            return ["10.0.0.1"]
+    yield HostResolver(lookup)
+    release.set()
 
-        resolver = HostResolver(lookup)
-        slow = [f"slow{number}" for number in range(2 * THREADS_MAX)]
-        await asyncio.gather(*(resolver.addresses(name) for name in slow))
-        hangs = True
-        hanging = [asyncio.ensure_future(resolver.addresses(name)) for name in slow]
-        await asyncio.sleep(0)
-        assert ["10.0.0.1"] == await asyncio.wait_for(resolver.addresses("quick"), 5)
-        assert not any(one.done() for one in hanging)
-        hold.set()
-        await asyncio.gather(*hanging)
-        resolver.close()
 
-    run(scenario)
+async def test_hanging_lookups_do_not_block_other_names(stalled: HostResolver) -> None:
+    hanging = [asyncio.ensure_future(stalled.addresses(f"slow{number}")) for number in range(200)]
+    await asyncio.sleep(0)
+    assert ["127.0.0.1"] == await stalled.addresses("quick")
+    assert not any(one.done() for one in hanging)
+
+
+async def test_lookup_beyond_the_limit_fails_no_check(stalled: HostResolver, monkeypatch) -> None:
+    monkeypatch.setattr(host_names, "THREADS_MAX", 0)
+    with pytest.raises(NotProbed, match="name lookups"):
+        await TCPProbe(Probe("tcp", options={"TCP": "quick:1"}), stalled)()
+
+
+@pytest.mark.parametrize("kind", [HTTPProbe, TCPProbe, GRPCProbe, H2PingProbe])
+async def test_output_blames_a_lookup_that_times_out(stalled: HostResolver, kind) -> None:
+    options = {"HTTP": "http://web/", "TCP": "web:1", "GRPC": "web:1", "H2PING": "web:1"}
+    with pytest.raises(TargetUnreachable, match="lookup web: i/o timeout"):
+        await kind(Probe("any", timeout_s=0.01, options=options), stalled, TLSContexts())()
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+async def test_output_blames_a_lookup_that_leaves_the_target_little_time() -> None:
+    def lookup(host: str) -> list[str]:
+        time.sleep(0.6)
+        return ["127.0.0.1"]
+
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        probe = Probe("http", timeout_s=1.0, options={"HTTP": f"http://web:{silent.getsockname()[1]}/"})
+        with pytest.raises(TargetUnreachable, match="lookup web"):
+            await HTTPProbe(probe, HostResolver(lookup), TLSContexts())()

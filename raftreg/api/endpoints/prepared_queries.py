@@ -35,8 +35,8 @@ from raftreg.api.schema.decode import (
 )
 from raftreg.api.schema.encode import (
     Json,
-    check_json,
     health_json,
+    lookup_check_json,
     node_json,
     prepared_query_json,
     service_json,
@@ -350,7 +350,7 @@ def _instance_json(context: ApiContext, instance: instances.Instance) -> Json:
         "Node": node_json(node, context.datacenter),
         "Service": {"PeerName": "", **service_json(service), "Tags": None},
         "Checks": [
-            check_json(check) | ({"ServiceTags": None} if check.service_tags is None else {})
+            lookup_check_json(check) | ({"ServiceTags": None} if check.service_tags is None else {})
             for check in checks
         ],
     }

@@ -9,6 +9,7 @@ from functools import lru_cache
 
 from raftreg.api.schema.proxy import proxy_json
 from raftreg.formats.durations import format_duration, parse_duration
+from raftreg.formats.url_passwords import hide_password
 from raftreg.model import BESIDE_DEFINITION, Check, Node, PreparedQuery, RemoteNode, Service, Session, Weights
 from raftreg.model.instances import fair_weights
 
@@ -127,6 +128,18 @@ def check_json(check: Check) -> Json:
     }
 
 
+def lookup_check_json(check: Check) -> Json:
+    """Return a check for the callers of its service, without the password in its URL.
+
+    The lists of checks keep it: an external monitor reads there what to probe, and writes the definition back.
+    """
+    body = check_json(check)
+    definition = body["Definition"]
+    if definition and isinstance(definition, dict) and "HTTP" in definition:
+        definition["HTTP"] = hide_password(str(definition["HTTP"]))
+    return body
+
+
 @lru_cache(maxsize=256)
 def _duration(seconds: float) -> str:
     """Format a duration; "" for 0."""
@@ -137,7 +150,7 @@ def health_json(node: Node, service: Service, checks: Sequence[Check], datacente
     """Return an instance with its node and all checks that decide its health."""
     instance = service_json(service)
     instance.setdefault("PeerName", "")
-    checks_json = [check_json(check) for check in checks]
+    checks_json = [lookup_check_json(check) for check in checks]
     return {"Node": node_json(node, datacenter), "Service": instance, "Checks": checks_json}
 
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from raftreg.api.hints import HINT
-from raftreg.checks.dial import HostResolver
+from raftreg.checks.host_names import HostResolver
 from raftreg.checks.localhost import aimed_at, targets_localhost
 from raftreg.model import Check, Probe
 from raftreg.state.queries import CheckById, NodeServices
