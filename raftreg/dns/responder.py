@@ -166,6 +166,8 @@ class Responder:
             if key in self._unfinished_keys and not is_resumed:
                 raise Unfinished
             plan = self._make_plan(key)
+        elif plan.flags & wire.AA and self._index() <= NOTHING_YET:
+            return AnswerPlan(wire.SERVFAIL, flags=0, forward=plan.forward)
         return plan
 
     def _resolver(self) -> Resolver:

@@ -373,7 +373,10 @@ class DnsService:
         lookup = DnsLookup(access)
 
         def index() -> int:
-            return NOTHING_YET if access.is_starting else registry.state.index
+            # A removed member gets no more changes. SERVFAIL makes resolvers try another node.
+            if access.is_starting or registry.consensus.is_removed():
+                return NOTHING_YET
+            return registry.state.index
 
         remote = None if datacenters is None else RemoteLookups(datacenters, lookup.registry_of)
         responder = Responder(lookup, settings, clock, index, lookup.lacked, lookup.find_query, remote)
