@@ -14,10 +14,12 @@ from msgspec.structs import replace
 from raftreg.clock import Clock
 from raftreg.consensus import StateMachine
 from raftreg.consensus.cluster.address_book import AddressBook
+from raftreg.consensus.cluster.bootstrap import check_unused
 from raftreg.consensus.cluster.identity import (
     LOG_DIRECTORY,
     Identity,
     lock_data_dir,
+    open_data_dir,
     read_identity,
     write_identity,
 )
@@ -30,6 +32,7 @@ from raftreg.consensus.runner.open_log import recover
 from raftreg.consensus.storage.atomic_files import explained
 from raftreg.consensus.storage.directory_swap import PREPARED, PREVIOUS_PREFIX, begin, finish
 from raftreg.consensus.storage.disk import Disk, RealDisk
+from raftreg.consensus.storage.ownership import return_to_owner
 from raftreg.consensus.storage.raft_log import LogEntry, MembersEntry, RaftLog
 from raftreg.consensus.storage.segment_format import LargeRecord
 from raftreg.consensus.storage.segments import Segments
@@ -122,6 +125,7 @@ class LockedDataDir:
         if self._lock is not None:
             os.close(self._lock)
             self._lock = None
+            return_to_owner(self.path)
 
     def _identity(self) -> Identity:
         identity = read_identity(self.path)
@@ -201,32 +205,15 @@ class LockedDataDir:
         if self.identity.halted is None:
             raise StartRefused(f"{self.path}: {self.identity.name} has not halted. Start it as usual.")
         self.identity = replace(self.identity, halted=None)
-        meta = self.path / "meta"
-        previous = meta.stat()
         write_identity(self.path, self.identity, self._disk)
-        if os.geteuid() == 0:
-            os.chown(meta, previous.st_uid, previous.st_gid, follow_symlinks=False)
 
 
 def write_successor(
     path: Path, survivor: Survivor, machine: StateMachine, clock: Clock, disk: Disk, *, supersedes: bool
 ) -> Members:
     """Write the data directory of a new cluster with the survivor's state, and return its member set."""
-    disk.make_directory(path)
-    incarnation = clock.token(16).hex()
-    member_id = f"{survivor.name}.{incarnation}"
-    members = Members.genesis([member_id])
-    snapshot = _first_snapshot(survivor, members, list(machine.freeze()()), machine.level())
-    SnapshotStore(path, members.cluster_id, disk).save(snapshot)
-    _write_log(path / LOG_DIRECTORY, members.cluster_id, member_id, snapshot, disk)
-    identity = Identity(
-        survivor.name,
-        incarnation,
-        starts=0,
-        cluster_id=members.cluster_id,
-        genesis=members.encode(),
-        log_begun=True,
-        recovered=True,
+    members, identity = _write_state(
+        path, survivor.name, machine, clock, disk, last_index=survivor.last_index, term=survivor.term + 1
     )
     if supersedes:
         predecessors = (survivor.cluster_id, *survivor.predecessors)
@@ -237,6 +224,55 @@ def write_successor(
     write_identity(path, identity, disk)
     disk.sync_directory(path)
     return members
+
+
+def found_cluster_with_state(path: Path, name: str, machine: StateMachine, clock: Clock) -> str:
+    """Like `bootstrap.found_cluster`, but the cluster begins with this state. A crash leaves all of it or none."""
+    disk = RealDisk()
+    check_unused(path, disk)
+    data_dir = open_data_dir(path, name, clock)
+    try:
+        with explained(path, "write the new cluster's files"):
+            prepared = path / PREPARED
+            if prepared.exists():
+                shutil.rmtree(prepared)  # left by an earlier attempt that never committed
+            # The log begins beyond the genesis, so that a node that joins needs the snapshot.
+            members, identity = _write_state(prepared, name, machine, clock, disk, last_index=2, term=1)
+            write_identity(prepared, identity, disk)
+            disk.sync_directory(prepared)
+            previous = path / f"{PREVIOUS_PREFIX}unused"
+            begin(path, previous.name, disk)
+            # That identity never belonged to a cluster.
+            disk.unlink(previous / "meta")
+            if not disk.listdir(previous):
+                previous.rmdir()
+    finally:
+        asyncio.run(data_dir.close())
+        return_to_owner(path)
+    return members.cluster_id
+
+
+def _write_state(
+    path: Path, name: str, machine: StateMachine, clock: Clock, disk: Disk, *, last_index: int, term: int
+) -> tuple[Members, Identity]:
+    """Write the snapshot and the log of a new single-member cluster. The caller must still write the identity."""
+    disk.make_directory(path)
+    incarnation = clock.token(16).hex()
+    member_id = f"{name}.{incarnation}"
+    members = Members.genesis([member_id])
+    snapshot = _first_snapshot(last_index, term, members, list(machine.freeze()()), machine.level())
+    SnapshotStore(path, members.cluster_id, disk).save(snapshot)
+    _write_log(path / LOG_DIRECTORY, members.cluster_id, member_id, snapshot, disk)
+    identity = Identity(
+        name,
+        incarnation,
+        starts=0,
+        cluster_id=members.cluster_id,
+        genesis=members.encode(),
+        log_begun=True,
+        recovered=True,
+    )
+    return members, identity
 
 
 def _open_raft(path: Path, identity: Identity, machine: StateMachine, clock: Clock) -> tuple[Wal, Raft]:
@@ -260,10 +296,8 @@ def _nothing() -> None:
     pass
 
 
-def _first_snapshot(survivor: Survivor, members: Members, state: Iterable[bytes], level: int) -> Snapshot:
-    """Snapshot the state with a new configuration entry, in a term higher than any seen."""
-    term = survivor.term + 1
-    last = survivor.last_index
+def _first_snapshot(last: int, term: int, members: Members, state: Iterable[bytes], level: int) -> Snapshot:
+    """Snapshot the state with a new configuration entry after the index `last`. `term` must be a new one."""
     previous = LogEntry(NO_OP, last + 1, term)
     newest = LogEntry(members.encode(), last + 2, term)
     return Snapshot(newest, previous, MembersEntry(term, newest.index, members), state, level)

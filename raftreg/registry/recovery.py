@@ -11,7 +11,6 @@ Limits
 """
 
 from pathlib import Path
-from typing import Final
 
 from raftreg.clock import Clock
 from raftreg.consensus.members import name_of
@@ -19,11 +18,8 @@ from raftreg.consensus.offline_recovery import LockedDataDir, Survivor
 from raftreg.consensus.storage.disk import Disk
 from raftreg.registry.replica import Replica
 from raftreg.state import State
+from raftreg.state.restore import RESERVE, first_index_at
 from raftreg.structs import FrozenStruct
-
-# The lost writes had indexes too, and some of those are fencing tokens that other systems remember. The new cluster
-# skips this many indexes, so that its tokens are higher unless the survivor missed even more writes.
-_INDEX_GAP: Final = 1_000_000
 
 
 class Contents(FrozenStruct, frozen=True):
@@ -90,7 +86,9 @@ class RecoveryDirectory:
 
         With `supersedes`, the old members halt when they meet the new cluster.
         """
-        self._replica.state.index += _INDEX_GAP
+        # The lost writes had indexes too, and some of those are fencing tokens that other systems remember.
+        state = self._replica.state
+        state.index = max(state.index + RESERVE, first_index_at(self._clock.wall()))
         members, previous = self._data_dir.make_cluster(
             self.survivor, self._replica, self._clock, supersedes=supersedes
         )

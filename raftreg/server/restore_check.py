@@ -1,4 +1,4 @@
-"""Verifies a snapshot by restoring it into an in-memory node and counting its records.
+"""Restores a snapshot into an in-memory node, to verify it or to create a cluster from it.
 
 The node opens no ports and runs no duties or health checks, so it never contacts the services in the snapshot.
 """
@@ -30,8 +30,8 @@ class Restored:
     state_bytes: int = 0  # as the storage quota counts them
 
 
-async def dry_run_restore(archive: list[bytes]) -> Restored:
-    """Restore a snapshot, consuming its list of chunks. Raises Refused if a cluster would reject it."""
+async def restore_in_memory(archive: list[bytes], level: int) -> Registry:
+    """Restore a snapshot, consuming its list of chunks. Raises Refused if a cluster at `level` would reject it."""
     if sum(map(len, archive)) > BODY_MAX:
         raise Refused(413, f"the file is larger than {BODY_MAX >> 20} MiB")
     clock = SystemClock()
@@ -40,8 +40,15 @@ async def dry_run_restore(archive: list[bytes]) -> Restored:
     consensus = LocalConsensus(replica, clock, name=_NAME)
     registry = Registry(consensus, replica, clock, node_name=_NAME, datacenter=_NAME)
     await consensus.start()
-    await registry.write(LevelRaise(versions.LEVEL_MAX), as_leader=True)
+    await registry.write(LevelRaise(level), as_leader=True)
     await restore(ApiContext(registry=registry, clock=clock, node_name=_NAME, node_id=clock.uuid()), archive)
+    return registry
+
+
+async def dry_run_restore(archive: list[bytes]) -> Restored:
+    """Restore a snapshot like `restore_in_memory`, and count its records."""
+    registry = await restore_in_memory(archive, versions.LEVEL_MAX)
+    state = registry.state
     names = [
         service.name.lower()
         for host in state.catalog.all_hosts()

@@ -15,6 +15,19 @@ from raftreg.state.tables import CollectedParts, Limits, StateTables
 
 RESERVE: Final = 1_000_000  # commands that may be applied while a restore is in progress
 _ABANDONED_ERROR: Final = "the restore was given up: another one began, or it took too long"
+_INDEX_EPOCH_S: Final = 1_735_689_600  # 2025-01-01
+_INDEXES_PER_S: Final = 1_000_000
+# Even a very wrong clock must leave room below 2^53, from where JSON numbers lose precision.
+_FIRST_INDEX_MAX: Final = 1 << 52
+
+
+def first_index_at(wall_s: float) -> int:
+    """Return the lowest index for a cluster that takes over another cluster's data at this Unix time.
+
+    Indexes are fencing tokens, and the data does not say how far the lost cluster got. That cluster may even have been
+    recovered or restored itself. No cluster uses indexes as fast as this value grows, so it exceeds all of them.
+    """
+    return min(max(0, int((wall_s - _INDEX_EPOCH_S) * _INDEXES_PER_S)), _FIRST_INDEX_MAX)
 
 
 class PendingRestore:

@@ -15,7 +15,7 @@ from weakref import WeakValueDictionary
 
 from raftreg.agent.registration import OWN_NODE_WAIT_S
 from raftreg.api.context import ApiContext
-from raftreg.api.member_ids import node_ids
+from raftreg.api.member_ids import member_uuid, node_ids
 from raftreg.api.request_options import check_datacenter, parse_options
 from raftreg.api.responses import empty_response, index_headers
 from raftreg.clock import with_rests
@@ -26,6 +26,7 @@ from raftreg.runtime.memory import FreedInSteps, postpone_collection
 from raftreg.state import State, codec
 from raftreg.state.commands import RestoreBegin, RestoreChunk, RestoreCommit
 from raftreg.state.queries import NodeServices, RestoreProgress
+from raftreg.state.restore import first_index_at
 from raftreg.state.snapshot import objects
 
 log = logging.getLogger(__name__)
@@ -129,31 +130,43 @@ async def put(context: ApiContext, request: Request) -> Response:
 
 async def restore(context: ApiContext, body: list[bytes]) -> None:
     """Restore the snapshot in `body`, consuming the list. Raises Refused if it is invalid."""
-    chunks, index = await asyncio.to_thread(
+    chunks, index, voter_ids = await asyncio.to_thread(
         _read, context.registry.state, body, context.registry.quota.restore_limit
     )
-    await _replicate(context, chunks, index)
+    log.info("restoring a snapshot of index %d, %d bytes", index, sum(map(len, chunks)))
+    member_ids = {member_uuid(context, peer) for peer in context.registry.consensus.status().peers}
+    # Only the cluster that saved the snapshot knows which indexes have been used since.
+    is_own = bool(member_ids & voter_ids) and index <= context.registry.state.index
+    used_index = index if is_own else max(index, first_index_at(context.clock.wall()))
+    new_index = await _replicate(context, chunks, used_index)
+    log.info("restored the snapshot of index %d, at index %d now", index, new_index)
 
 
-def _read(state: State, body: list[bytes], quota: int | None) -> tuple[deque[bytes], int]:
-    """Validate a snapshot and return its chunks and index. Blocks, so run it in a thread. Raises Refused."""
+def _read(state: State, body: list[bytes], quota: int | None) -> tuple[deque[bytes], int, set[str]]:
+    """Validate a snapshot and return its chunks, its index and its voters' IDs. Blocks. Raises Refused."""
     from raftreg.api.schema import snapshot_archive
 
-    dump = snapshot_archive.unpack(body, quota)
+    meta, dump = snapshot_archive.unpack_all(body, quota)
     try:
         index = state.check_archive(with_rests(dump), quota)
     except ValueError as error:
         raise Refused(500, f"failed to read snapshot file: {error}") from None
     dump.reverse()
-    return deque(chunks_of(dump.pop() for _ in range(len(dump)))), index
+    return (
+        deque(chunks_of(dump.pop() for _ in range(len(dump)))),
+        index,
+        {voter_id for voter_id, _ in meta.servers},
+    )
 
 
-async def _replicate(context: ApiContext, chunks: deque[bytes], index: int) -> None:
-    """Replicate the chunks and commit the restore. Pauses after each chunk if other clients are writing."""
+async def _replicate(context: ApiContext, chunks: deque[bytes], index: int) -> int:
+    """Replicate the chunks, commit the restore above `index`, and return the new index.
+
+    Pauses after each chunk if other clients are writing.
+    """
     write = context.registry.write
     now = context.clock.now
     restore_id = context.clock.uuid()
-    log.info("restoring a snapshot of index %d, %d bytes", index, sum(map(len, chunks)))
     latest = (await write(RestoreBegin(restore_id, index))).index
     digest = hashlib.sha256()
     for number in range(len(chunks)):
@@ -165,7 +178,7 @@ async def _replicate(context: ApiContext, chunks: deque[bytes], index: int) -> N
             await asyncio.sleep((now() - began) * _PAUSE_RATIO)
         latest = applied
     written = await write(RestoreCommit(restore_id, digest.hexdigest(), context.registry.accessor or None))
-    log.info("restored the snapshot of index %d, at index %d now", index, written.index)
+    return written.index
 
 
 def chunks_of(dump: Iterable[bytes]) -> Iterator[bytes]:

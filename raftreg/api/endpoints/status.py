@@ -18,7 +18,7 @@ from raftreg.registry import Note, PeerStatus, Status, advice_notes, voter_notes
 from raftreg.registry.member_advice import NOT_CAUGHT_UP
 from raftreg.runtime import gateways
 from raftreg.state.machine import digest_of
-from raftreg.state.queries import NodeServices, ServiceNodes
+from raftreg.state.queries import ServiceNodes
 from raftreg.versions import CONSUL
 
 # --- /v1/raftreg/status. It is served from local state, so it works without a leader.
@@ -150,7 +150,9 @@ async def get_readyz(context: ApiContext, request: Request) -> Response:
         await registry.check_ready()
     except NoLeader as error:
         return text_response(503, f"not ready: {error}")
-    if registry.local(NodeServices(context.node_name)).value is None:
+    host = registry.state.catalog.host(context.node_name)
+    # A record with another ID is that of a previous member, whose instances may be dead.
+    if host is None or host.node.id not in ("", context.node_id):
         return text_response(503, f"not ready: node {context.node_name} is not in the catalog yet")
     return text_response(200, "ready")
 

@@ -1,5 +1,6 @@
 """`raftreg recover`: creates a new cluster from one data directory after a permanent loss of quorum."""
 
+import shlex
 import sys
 from contextlib import ExitStack
 from datetime import UTC, datetime
@@ -143,10 +144,19 @@ def _newest_directory(data_dirs: list[RecoveryDirectory]) -> RecoveryDirectory:
 
 def _next_step(data_dirs: list[RecoveryDirectory]) -> str:
     best = _newest_directory(data_dirs).survivor
-    return (
-        f"{best.name} has the newest Raft log. To recover from it, run `raftreg recover --from-this-node "
-        f"--data-dir {best.path}`."
-    )
+    command = f"raftreg recover --from-this-node --data-dir {shlex.quote(str(best.path))}"
+    compared = [one.survivor.name for one in data_dirs if one.survivor.cluster_id == best.cluster_id]
+    unseen = [name for name in data_dirs[0].members() if name not in compared]
+    lines = []
+    if len(compared) > 1:
+        lines.append(f"Of these directories, {best.name} has the newest Raft log.")
+    if unseen:
+        lines += [
+            f"The log of {best.name} ends in term {best.last_term}, at entry {best.last_index}.",
+            f"If the data of {' or '.join(unseen)} has survived too, run this command there. Choose the highest "
+            "term, and then the highest entry.",
+        ]
+    return "\n".join([*lines, f"To recover from {best.name}, run `{command}`."])
 
 
 def _check_first_newest(data_dirs: list[RecoveryDirectory]) -> None:
@@ -170,8 +180,7 @@ def _warn(one: RecoveryDirectory) -> None:
         f"\n{who}\n"
         f"The new cluster starts from Raft log entry {survivor.last_index} of {survivor.name}. "
         "Acknowledged writes that are not in this log are lost,\n"
-        "and unacknowledged writes may appear. Restart clients that remember an index (blocking "
-        "queries, check-and-set).\n"
+        "and unacknowledged writes may appear.\n"
         f"{survivor.name} gets a new node ID and cluster ID, so it and the previous members reject "
         "each other."
     )
@@ -196,7 +205,7 @@ def _print_next_steps(one: RecoveryDirectory, cluster_id: str, previous: Path) -
     click.echo(
         f"\n{name} is the only voter of the new cluster {cluster_id}. Its old files are in {previous}; "
         "delete them once the cluster works.\n"
-        f"Start {name} as before. Then move the other nodes' data directories away, start each with "
-        f"--join and the Raft address of {name},\n"
+        f"Start {name} as before. Then stop the other nodes, and move their data directories away.\n"
+        f"Start them with the Raft address of {name} in --join, "
         "and add each with `raftreg operator raft add NAME`."
     )

@@ -230,7 +230,7 @@ def save(
 @output
 def inspect(file: str, as_json: bool) -> None:
     """Show the time and index of the snapshot FILE, and verify its checksums."""
-    meta, dump = _read_archive(file, read_bytes(file))
+    meta, dump = read_archive(file, read_bytes(file))
     size = sum(map(len, dump))
     saved = _time_of(meta)
     if as_json:
@@ -257,10 +257,10 @@ def check(file: str, as_json: bool) -> None:
     content = read_bytes(file)
     try:
         with progress(lambda: "checking the snapshot"):
-            _read_archive(file, content)
+            read_archive(file, content)
             restored = asyncio.run(dry_run_restore([content]))
     except Refused as error:
-        raise _restore_error(file, error) from None
+        raise restore_error(file, error) from None
     if as_json:
         table.show_json({name.title().replace("_", ""): count for name, count in asdict(restored).items()})
         return
@@ -286,7 +286,7 @@ def restore(file: str, yes: bool, http_addr: str | None) -> None:
     Everything written after the snapshot was saved is lost. On a terminal, the command asks for confirmation.
     """
     content = read_bytes(file)
-    meta, _ = _read_archive(file, content)
+    meta, _ = read_archive(file, content)
     client = client_for(http_addr, _RESTORE_TIMEOUTS)
     saved = _time_of(meta)
     question = f"replace all data in the cluster at {client.address} with the snapshot from {saved}?"
@@ -365,14 +365,15 @@ def _time_of(meta: Meta) -> str:
     return datetime.fromtimestamp(meta.wall_s, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
-def _read_archive(file: str, content: bytes) -> tuple[Meta, list[bytes]]:
+def read_archive(file: str, content: bytes) -> tuple[Meta, list[bytes]]:
+    """Verify and unpack a snapshot, and warn if it is stale. Raises CommandFailed."""
     try:
         meta, dump = unpack_all([content])
     except Refused as error:
-        raise _restore_error(file, error) from None
+        raise restore_error(file, error) from None
     _warn_if_stale(file, meta)
     return meta, dump
 
 
-def _restore_error(file: str, error: Refused) -> CommandFailed:
+def restore_error(file: str, error: Refused) -> CommandFailed:
     return CommandFailed(f"{file} cannot be restored, use another snapshot: {error}")

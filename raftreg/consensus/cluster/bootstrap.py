@@ -21,7 +21,8 @@ from msgspec.structs import replace
 from raftreg.clock import Clock
 from raftreg.consensus.cluster.identity import is_unused, open_data_dir, waits_for_a_cluster
 from raftreg.consensus.members import Members, name_of, same_name
-from raftreg.consensus.storage.disk import RealDisk
+from raftreg.consensus.storage.disk import Disk, RealDisk
+from raftreg.consensus.storage.ownership import return_to_owner
 from raftreg.errors import StartRefused
 
 NOT_ADMITTED = "not admitted: "
@@ -152,6 +153,15 @@ def what_to_run(name: str, member_id: str, members: Collection[str]) -> str:
     return f"raftreg operator raft {'replace' if is_member else 'add'} {name}"
 
 
+def check_unused(path: Path, disk: Disk) -> None:
+    """Raise StartRefused unless a new cluster may be created in this directory."""
+    if not is_unused(path, disk) and not waits_for_a_cluster(path, disk):
+        raise StartRefused(
+            f"{path} is not empty, and a new cluster needs an empty directory. If a node has run there, "
+            "start that node instead."
+        )
+
+
 def found_cluster(path: Path, name: str, address: str, clock: Clock) -> str:
     """Initialize an empty directory so that node `name` at `address` is the only voter of a new cluster. Blocks.
 
@@ -159,12 +169,7 @@ def found_cluster(path: Path, name: str, address: str, clock: Clock) -> str:
     second cluster. The directory may belong to a node that never had a cluster, since that node has never voted.
     Returns the cluster ID. Raises StartRefused with a one-line remedy.
     """
-    disk = RealDisk()
-    if not is_unused(path, disk) and not waits_for_a_cluster(path, disk):
-        raise StartRefused(
-            f"{path} is not empty, and a new cluster needs an empty directory. If a node has run there, "
-            "start that node instead."
-        )
+    check_unused(path, RealDisk())
     data_dir = open_data_dir(path, name, clock)
     data_dir.identity = replace(data_dir.identity, starts=0)  # No process has been active yet.
     members = Members.genesis([data_dir.identity.member_id])
@@ -173,4 +178,5 @@ def found_cluster(path: Path, name: str, address: str, clock: Clock) -> str:
         data_dir.save_genesis(members.encode(), members.cluster_id)
     finally:
         asyncio.run(data_dir.close())
+        return_to_owner(path)
     return members.cluster_id

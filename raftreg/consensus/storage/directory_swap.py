@@ -19,7 +19,9 @@ _MARKER_FILE = "recovery"
 _MAGIC = b"RAFTRCVY"
 _VERSION = 1
 _REMEDY = "Keep the directory as it is: its recovery was interrupted, and this file recorded the progress"
-_NOT_MOVED = frozenset({"lock", _MARKER_FILE, _MARKER_FILE + ".new", PREPARED, LOST_AND_FOUND})
+# Settings of the node rather than data of its cluster. Without them, DNS would find nothing under default deny.
+_AGENT_TOKENS = "acl-tokens.json"
+_NOT_MOVED = frozenset({"lock", _MARKER_FILE, _MARKER_FILE + ".new", PREPARED, LOST_AND_FOUND, _AGENT_TOKENS})
 
 
 def begin(path: Path, former: str, disk: Disk) -> None:
