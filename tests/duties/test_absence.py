@@ -301,23 +301,22 @@ async def test_recovered_member_keeps_its_instances_and_its_sessions_with_a_ttl(
     assert outage_of(scene.registry.state.catalog, "n2") is None
 
 
-async def _reuse_name(scene, is_noticed):
-    await scene.start("n2", OLD_ID)
-    await scene.add("n2", "no address", address="")
-    await scene.add("n2", "old machine", address="n2")
-    await scene.add("n2", "elsewhere")
-    await scene.lock("ttl", 15)
-    if is_noticed:
-        scene.silent["n2"] = 0
-    await scene.at(2)
-    await scene.start("n2", NEW_ID, address="new-machine")
-    assert ["elsewhere"] == [service.id for _, service, _ in scene.lookup().value]
-    assert {"ttl": "n2"} == scene.holders()
-
-
 @pytest.mark.parametrize("is_noticed", [True, False])
 def test_name_on_another_machine_revives_no_instance_of_the_old_one(is_noticed):
-    run(lambda scene: _reuse_name(scene, is_noticed))
+    async def scenario(scene):
+        await scene.start("n2", OLD_ID)
+        await scene.add("n2", "no address", address="")
+        await scene.add("n2", "old machine", address="n2")
+        await scene.add("n2", "elsewhere")
+        await scene.lock("ttl", 15)
+        if is_noticed:
+            scene.silent["n2"] = 0
+        await scene.at(2)
+        await scene.start("n2", NEW_ID, address="new-machine")
+        assert ["elsewhere"] == [service.id for _, service, _ in scene.lookup().value]
+        assert {"ttl": "n2"} == scene.holders()
+
+    run(scenario)
 
 
 @async_test(run)

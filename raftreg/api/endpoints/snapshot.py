@@ -15,7 +15,7 @@ from weakref import WeakValueDictionary
 
 from raftreg.agent.registration import OWN_NODE_WAIT_S
 from raftreg.api.context import ApiContext
-from raftreg.api.member_ids import member_uuid, node_ids
+from raftreg.api.member_ids import node_ids
 from raftreg.api.request_options import check_datacenter, parse_options
 from raftreg.api.responses import empty_response, index_headers
 from raftreg.clock import with_rests
@@ -130,13 +130,14 @@ async def put(context: ApiContext, request: Request) -> Response:
 
 async def restore(context: ApiContext, body: list[bytes]) -> None:
     """Restore the snapshot in `body`, consuming the list. Raises Refused if it is invalid."""
+    state = context.registry.state
     chunks, index, voter_ids = await asyncio.to_thread(
-        _read, context.registry.state, body, context.registry.quota.restore_limit
+        _read, state, body, context.registry.quota.restore_limit
     )
     log.info("restoring a snapshot of index %d, %d bytes", index, sum(map(len, chunks)))
-    member_ids = {member_uuid(context, peer) for peer in context.registry.consensus.status().peers}
+    member_ids = set(node_ids(context).values())
     # Only the cluster that saved the snapshot knows which indexes have been used since.
-    is_own = bool(member_ids & voter_ids) and index <= context.registry.state.index
+    is_own = bool(member_ids & voter_ids) and index <= state.index
     used_index = index if is_own else max(index, first_index_at(context.clock.wall()))
     new_index = await _replicate(context, chunks, used_index)
     log.info("restored the snapshot of index %d, at index %d now", index, new_index)

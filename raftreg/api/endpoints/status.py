@@ -18,7 +18,7 @@ from raftreg.registry import Note, PeerStatus, Status, advice_notes, voter_notes
 from raftreg.registry.member_advice import NOT_CAUGHT_UP
 from raftreg.runtime import gateways
 from raftreg.state.machine import digest_of
-from raftreg.state.queries import ServiceNodes
+from raftreg.state.queries import NodeServices, ServiceNodes
 from raftreg.versions import CONSUL
 
 # --- /v1/raftreg/status. It is served from local state, so it works without a leader.
@@ -30,8 +30,8 @@ async def get_cluster_status(context: ApiContext, request: Request) -> Response:
     """Return the role, term, Raft indexes, state index and peers. `?digest` adds a hash of the entire state."""
     registry = context.registry
     is_ready = await _is_ready(context)
-    advice, warnings = await node_notes(context, checks_links="links" in request.query)
     view = registry.consensus.status()
+    advice, warnings = await node_notes(context, view, checks_links="links" in request.query)
     addresses = http_addresses(context)
     certificate = context.certificate
     document: dict[str, object] = {
@@ -69,10 +69,11 @@ async def get_cluster_status(context: ApiContext, request: Request) -> Response:
     return json_response(document, pretty="pretty" in request.query)
 
 
-async def node_notes(context: ApiContext, *, checks_links: bool) -> tuple[list[Note], list[Note]]:
+async def node_notes(
+    context: ApiContext, view: Status, *, checks_links: bool
+) -> tuple[list[Note], list[Note]]:
     """Return this node's advice and its warnings. `checks_links` queries the other members too."""
     registry = context.registry
-    view = registry.consensus.status()
     advice = advice_notes(view)
     if not registry.standing.has_caught_up:
         # The feature level is that of the last snapshot, so it may be lower than the cluster's.
@@ -150,9 +151,9 @@ async def get_readyz(context: ApiContext, request: Request) -> Response:
         await registry.check_ready()
     except NoLeader as error:
         return text_response(503, f"not ready: {error}")
-    host = registry.state.catalog.host(context.node_name)
+    node, _ = registry.local(NodeServices(context.node_name)).value or (None, ())
     # A record with another ID is that of a previous member, whose instances may be dead.
-    if host is None or host.node.id not in ("", context.node_id):
+    if node is None or node.id not in ("", context.node_id):
         return text_response(503, f"not ready: node {context.node_name} is not in the catalog yet")
     return text_response(200, "ready")
 

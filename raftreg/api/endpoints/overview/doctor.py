@@ -50,7 +50,7 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
     # The measurements of the host are valid at any node, but an incomplete state would give false findings.
     has_caught_up = context.registry.standing.has_caught_up
     folder = setup.data_dir
-    advice, warnings = await node_notes(context, checks_links=True)
+    advice, warnings = await node_notes(context, view, checks_links=True)
     document = {
         "Node": context.node_name,
         "Version": context.version,
