@@ -61,6 +61,7 @@ AUDIT_MODE = 11  # the field `Mode` of `service-intentions` entries, which may t
 SIDECAR_DECLARATIONS = 11  # the removal of a sidecar records in its instance that it has declared one
 RECORD_CAS = 11  # `cas` for ACL records, intentions and key rules
 HOST_CHECKS = 12  # checks and maintenance that apply to the instances of one application host
+HISTORIES = 12  # the commit index in the Raft log, and a checksum of the committed entries in snapshots
 
 Range = tuple[int, int]
 _DIGITS_MAX = 9

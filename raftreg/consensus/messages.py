@@ -52,6 +52,7 @@ MEMBERS = "M"
 JOIN = "J"
 REQUEST_TIME = "K"
 TIME = "k"
+HISTORY = "H"
 
 
 def kind_of(message: Sequence[Any]) -> str:
@@ -226,6 +227,16 @@ class ChunkAck(RaftMessage):
     last_index: int
     last_term: int
     received_bytes: int  # from the beginning of the file, without gaps
+
+
+# -- histories --
+class HistoryReport(RaftMessage):
+    """Lets a peer check that both have committed the same entries (see `cluster.peer_histories`)."""
+
+    KIND = HISTORY
+    IS_EXTENSIBLE = True
+    checkpoints: Sequence[tuple[int, int, int]]  # index, term and running checksum
+    differs: bool  # The sender knows that the receiver has another history.
 
 
 # -- the registry's own requests to the leader, such as forwarded writes --

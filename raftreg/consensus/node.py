@@ -160,11 +160,16 @@ class RaftNode:
         self._data_dir.log_begins()
         self._peers.begun(self.runner)
         self._disable_plaintext()
-        self._measure_clocks()
+        self._every_second()
 
-    def _measure_clocks(self) -> None:
+    def _every_second(self) -> None:
+        assert self.runner is not None
+        assert self._peers is not None
+        assert self._peers.cluster_peers is not None
+        self.runner.raft.commit_records.tick()
+        self._peers.cluster_peers.histories.report_to_all()
         self._clocks.measure()
-        self._work_later(INTERVAL_S, self._measure_clocks)
+        self._work_later(INTERVAL_S, self._every_second)
 
     def _adopt(self, genesis: bytes, created_locally: bool) -> None:
         """On first start, persist and forward the genesis entry, then reconnect with the new cluster id.

@@ -13,6 +13,7 @@ Guarantees
         - reads are linearizable, and indexes never decrease while a process runs
         - blocking queries return as soon as the value changes
         - at most one session holds the lock
+        - no node halts for having seen two histories
         - no node campaigns unless it can reach a majority
         - a fault-free majority commits and its members keep up, whatever faults the others have
         - soon after all faults end, all members follow one leader and an operator can repair the configuration
@@ -28,7 +29,7 @@ Not simulated
     * Sockets, authenticated handshakes and the HTTP API. Duties do not run, so sessions do not expire.
     * Reordering within a connection, as in TCP. Only the `duplicate` and `late` faults go beyond TCP, by delivering
       data twice or after that of a later connection.
-    * Loss of a majority: a disk is lost only if every current or possible configuration keeps a majority.
+    * Loss of a majority, except in `disasters`: a disk is lost only if every possible configuration keeps a majority.
     * An old copy of a disk combined with other faults that outlast the silent period of a starting process.
     * Durability of acknowledged writes in the `restores` profile, which rolls back to snapshots.
 

@@ -6,6 +6,7 @@ import sys
 import click
 
 from raftreg.clock import SystemClock
+from raftreg.sim.disasters import DISASTERS
 from raftreg.sim.faults import SimulatedFault
 from raftreg.sim.invariants import Violation
 from raftreg.sim.mutants import MUTANTS
@@ -58,7 +59,7 @@ def _replay_command(outcome: RunOutcome, mutant: str | None) -> str:
 
 
 # Fatal errors that the node raises deliberately. Any other exception means that the mutant is out of date.
-ENDS = frozenset({"Damaged", "Fatal", "StartRefused", "SyncFailed"})
+ENDS = frozenset({"Damaged", "Fatal", "Halted", "StartRefused", "SyncFailed"})
 
 
 def _list_mutants() -> None:
@@ -103,10 +104,10 @@ def _find_mutants(seeds: range, seconds: float) -> None:
 )
 @click.option(
     "--profile",
-    type=click.Choice([*GROUPS, *PROFILES, *SCHEDULES]),
+    type=click.Choice([*GROUPS, *PROFILES, *SCHEDULES, *DISASTERS]),
     default=ALL,
     show_default=True,
-    help="Fault profile, group of profiles, or scripted schedule.",
+    help="Fault profile, group of profiles, scripted schedule, or disaster.",
 )
 @click.option("--jobs", default=1, show_default=True, help="Number of worker processes.")
 @click.option("--keep-going", is_flag=True, help="Continue after a failure.")

@@ -124,6 +124,13 @@ class SimDisk:
                 self._settle_bytes(file, mode, power)
             directory.view = dict(directory.safe)
 
+    def image(self) -> "SimDisk":
+        """Return a copy of the disk, as a power cut would leave it now."""
+        copy = deepcopy(self)
+        copy._jobs.clear()  # Their operations refer to the original's files.
+        copy.crash(power=True)
+        return copy
+
     def _settle_names(self, directory: Directory, mode: str) -> None:
         for change in self._survivors(directory.waiting, mode):
             _rename(directory.safe, change)

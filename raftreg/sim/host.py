@@ -11,7 +11,7 @@ from raftreg.consensus.members import Members
 from raftreg.consensus.node import RaftNode, RaftSettings
 from raftreg.consensus.storage.disk import SyncFailed
 from raftreg.consensus.storage.raft_log import RaftLog
-from raftreg.errors import StartRefused
+from raftreg.errors import Halted, StartRefused
 from raftreg.registry import Registry
 from raftreg.sim.clock import HostClock
 from raftreg.sim.disk import Media, SimDisk
@@ -204,6 +204,9 @@ class SimulatedHost:
         if not process.alive:
             return
         self.cluster.log(self.name, f"ends itself: {error}")
+        if isinstance(error, Halted):
+            self._on_halt(error)
+            return
         outdated = self.media.copied and isinstance(error, StartRefused)
         is_disk_fault = (self.disk.failing or self.disk.full) and isinstance(error, OSError | StartRefused)
         if not (outdated or is_disk_fault or isinstance(error, SyncFailed)):
@@ -215,6 +218,14 @@ class SimulatedHost:
         if outdated:
             self.wipe()  # As an operator would, replace the rejected disk copy.
         self.cluster.loop.after(RESTART_S, self.cluster.revive, self.name)
+
+    def _on_halt(self, error: Halted) -> None:
+        """Restart the process, as a supervisor would. Outside a disaster, no fault excuses a halt."""
+        if self.cluster.expects_halts:
+            self.crash()
+            self.cluster.loop.after(RESTART_S, self.cluster.revive, self.name)
+        else:
+            self.cluster.loop.fail(error)
 
     def crash(self, *, power: bool = False) -> None:
         """Kill the process, or with `power` cut the host's power."""
@@ -302,6 +313,7 @@ class HostGroup(SimEnvironment):
         self.checks = Checks(self, rules)
         self.hosts = {name: SimulatedHost(self, name) for name in self.names}
         self.founders = self.names[: profile.founders or None]  # the initial members
+        self.expects_halts = False  # set by `disasters`
         self.doors = list(self.founders)  # the hosts that clients call
         # Member id -> the disk with its persistent Raft state, and the host that has or had it.
         self.places: dict[str, tuple[SimulatedHost, Media]] = {}

@@ -205,6 +205,8 @@ class Network:
         elif self.is_open(one.name, other.name) and self.is_open(other.name, one.name):
             self._dialing.discard(pair)
             dialer, acceptor = (one, other) if self.chance.random() < 0.5 else (other, one)
+            if acceptor.name not in dialer.aims:
+                dialer, acceptor = acceptor, dialer
             dialer.greet(acceptor)
         else:
             self._retry_later(pair)
@@ -546,4 +548,5 @@ class SimulatedHandshake:
 
     def _refuse(self, side: SimTransport, name: str, text: str) -> None:
         loop = self.network.loop
-        loop.at(loop.now + 0.002, side.life, side.delegate.told_refused, name, text)
+        dialed = (name, 1) if side is self.dialer else None
+        loop.at(loop.now + 0.002, side.life, side.delegate.told_refused, name, text, dialed)

@@ -9,6 +9,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from functools import lru_cache
 
+from raftreg import versions
 from raftreg.checkers.linearizability import Undecided
 from raftreg.checkers.randomness import RandomStreams
 from raftreg.checks import prober
@@ -83,6 +84,9 @@ def run(
     chosen = schedule(profile, RandomStreams(seed).stream("faults"), seconds) if faults is None else faults
     cluster = Cluster(seed, profile, rules)
     patches = small_sizes()
+    if not profile.fleet:
+        # Without the duties the feature level stays low, and the nodes would never compare their histories.
+        patches.put(versions, "HISTORIES", versions.LEVEL_MIN)
     _fail_on_logged_exceptions(cluster, patches)
     if mutant is not None:
         MUTANTS[mutant].apply(patches)

@@ -58,7 +58,11 @@ def run_schedule(
             script.cluster.member_checks.check_sets()
         except Exception as error:
             failure = script.loop.failure or error
-        cluster = script.cluster
+    return outcome_of(script, name, seed, failure)
+
+
+def outcome_of(script: Script, name: str, seed: int, failure: BaseException | None) -> RunOutcome:
+    cluster = script.cluster
     return RunOutcome(
         seed=seed,
         profile=name,

@@ -44,8 +44,8 @@ PROFILE = Profile(
 class Script:
     """Controls a scripted cluster of hosts n1, n2, ... The first `profile.founders` are the initial members."""
 
-    def __init__(self, profile: Profile, rules: frozenset[str] | None = None) -> None:
-        self.cluster = Cluster(0, profile, rules)
+    def __init__(self, profile: Profile, rules: frozenset[str] | None = None, seed: int = 0) -> None:
+        self.cluster = Cluster(seed, profile, rules)
         self.cluster.busy = False  # only the script makes calls
         self.loop = self.cluster.loop
         self.network = self.cluster.network
@@ -262,10 +262,10 @@ VOTE_ASK = messages.REQUEST_VOTE
 
 @contextmanager
 def directed(
-    profile: Profile, mutant: str | None = None, rules: frozenset[str] | None = None
+    profile: Profile, mutant: str | None = None, rules: frozenset[str] | None = None, seed: int = 0
 ) -> Iterator[Script]:
     """Yield a cluster for a script. A mutant removes one safeguard."""
-    script = Script(profile, rules)
+    script = Script(profile, rules, seed)
     patches = small_sizes()
     if mutant is not None:
         MUTANTS[mutant].apply(patches)

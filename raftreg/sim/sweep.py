@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from dataclasses import dataclass, field, replace
 
+from raftreg.sim.disasters import DISASTERS, run_disaster
 from raftreg.sim.mutants import MUTANTS
 from raftreg.sim.profiles import GROUPS, of
 from raftreg.sim.run import RunOutcome, run
@@ -16,7 +17,7 @@ AHEAD = 4  # how many runs are queued for each process
 
 @dataclass(frozen=True, slots=True)
 class SweepPlan:
-    """The parameters of a sweep. `profile` names a profile, a schedule, or a group that seeds cycle through.
+    """The parameters of a sweep. `profile` names a profile, a schedule, a disaster, or a group of profiles.
 
     With ALL, a mutant runs with its own profile.
     """
@@ -36,6 +37,8 @@ class SweepPlan:
         name = self.profile_of(seed)
         if name in SCHEDULES:
             outcome = run_schedule(name, self.mutant, seed)
+        elif name in DISASTERS:
+            outcome = run_disaster(name, self.mutant, seed)
         else:
             outcome = run(seed, of(name), self.seconds, mutant=self.mutant)
         gc.collect()

@@ -13,6 +13,7 @@ from raftreg.consensus.cluster.admission import Admission, others_in_force
 from raftreg.consensus.cluster.bootstrap import FORGETFUL, pending_node_rejection, refusal, what_to_run
 from raftreg.consensus.cluster.identity import DataDir
 from raftreg.consensus.cluster.peer_clocks import PeerClocks
+from raftreg.consensus.cluster.peer_histories import PeerHistories
 from raftreg.consensus.members import Members, name_of, same_name
 from raftreg.consensus.network.connection import DialTarget
 from raftreg.consensus.network.handshake import TOO_OLD, Hello
@@ -117,13 +118,14 @@ class ClusterPeers:
         # The notice that was last sent to all connected peers.
         self._last_notice: tuple[tuple[int, int], MembersEntry | None] | None = None
         self._logged_status: str | None = None  # the membership status that was logged last
+        self.histories = PeerHistories(runner, outside.send, lambda: self.newest.members)
         admit_wait_s = OBJECTIONS_ELECTIONS * settings.election_timeout_max_s
         self.admission = Admission(
             self._own_id,
             lambda: self.newest.members,
             outside.send,
             data_dir.count_start,
-            runner.peer_up,
+            self.histories.admit,
             lambda work: outside.later(admit_wait_s, work),
             is_new=data_dir.identity.starts == 1,
             others=lambda: others_in_force(
@@ -256,6 +258,7 @@ class ClusterPeers:
             self._callbacks.send(member, self._members_notice())
             if self._clocks is not None:
                 self._clocks.met(hello)
+            self.histories.met(member)  # before `admission` sends JOIN
             self.admission.met(hello)
         self.take_aim()
 
@@ -269,6 +272,7 @@ class ClusterPeers:
         self._connected_peers.pop(member, None)
         self._peer_configs.pop(member, None)
         self.admission.lost(member)
+        self.histories.lost(member)
         if self._clocks is not None:
             self._clocks.lost(member)
         if self.runner.raft.progress.is_connected(member):
@@ -280,6 +284,8 @@ class ClusterPeers:
         kind = message[0]
         if kind == m.MEMBERS:
             self._on_notice(member, message)
+        elif kind == m.HISTORY:
+            self.histories.received(member, message)
         elif kind in _TIME_MESSAGES and self._clocks is not None:
             self._clocks.received(member, message)
         elif self.runner.raft.progress.is_connected(member):

@@ -18,6 +18,7 @@ import fcntl
 import os
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 from msgspec import field
 from msgspec.structs import replace
@@ -293,7 +294,7 @@ def write_identity(path: Path, identity: Identity, disk: Disk) -> None:
 
 
 def _decode_meta(path: Path, disk: Disk) -> Identity:
-    value = read_checked(path, META_MAGIC, META_VERSION, REMEDY, disk=disk)
+    value: Any = read_checked(path, META_MAGIC, META_VERSION, REMEDY, disk=disk)
     match value:
         case {
             "name": str(name),

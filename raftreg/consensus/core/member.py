@@ -8,10 +8,16 @@ from raftreg.consensus import messages as m
 from raftreg.consensus.core.syncobj import SyncObjCore
 from raftreg.consensus.environment import Callbacks, Timing
 from raftreg.consensus.members import APP, Members
+from raftreg.consensus.storage.history import History
 from raftreg.consensus.storage.raft_log import MembersEntry, RaftLog
+from raftreg.errors import Diverged
 from raftreg.structs import FrozenStruct
 
 Message = list[Any]  # as on the wire
+ROLLED_BACK_HINT = (
+    "Some nodes were probably restored from old images, and lack acknowledged writes. Stop all nodes, and run "
+    "`raftreg recover` on the one whose writes you want to keep."
+)
 
 
 class _HeldMessage(FrozenStruct, frozen=True):
@@ -34,6 +40,7 @@ class Member(SyncObjCore):
     ) -> None:
         self.id = member_id
         self.log = log
+        self.history = History()
         self.callbacks = callbacks
         self.timing = timing
         self.snapshot_entries = snapshot_entries
@@ -85,6 +92,29 @@ class Member(SyncObjCore):
         return (entry.data[len(APP) :] for entry in entries if entry.data.startswith(APP))
 
     # -- AppendEntries --
+    def check_leader_entry(self, index: int, term: int) -> None:
+        """Raise Diverged if the current leader has this entry in place of one that is committed here.
+
+        An ordinary cluster never gets here. This member learned of the commit in its current term or earlier, and the
+        leaders of that and all later terms have the entry (paper, section 5.4). In the WAL the term precedes the commit
+        record, so this holds after a crash too. A snapshot may reach the disk before the term does, so the one that
+        this process started from is no evidence.
+        """
+        log = self.log
+        committed = log.recorded_commit
+        if self.commit_index > log.committed:
+            committed = max(committed, self.commit_index)
+        if index > min(committed, log.last):
+            return
+        is_compacted = index < log.first
+        # Terms never decrease in a log, so a compacted entry has at most the term of the first one in memory.
+        conflicts = term > log.entries[0].term if is_compacted else term != log.term_at(index)
+        if conflicts:
+            raise Diverged(
+                f"The leader's log conflicts with ours at {index}, but the entries up to {committed} are committed. "
+                f"{ROLLED_BACK_HINT}"
+            )
+
     def want_broadcast(self) -> None:
         """Send AppendEntries at the next tick, even without new entries."""
         self.broadcast_last = -1

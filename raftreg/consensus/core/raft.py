@@ -3,7 +3,7 @@
 The runner calls `receive`, `synced`, `advance` and `tick`; messages are sent through `Callbacks.send`. Nothing here
 blocks, opens a socket, starts a thread or reads any clock but the injected one. Each component may use `Member`,
 `Progress` and those before it in this list: disk_health, newer_formats, election, read_index, snapshots,
-snapshot_transfer, replication, member_changes.
+snapshot_transfer, replication, member_changes, commit_records.
 
 `replication` states the commit rule. The scripts in tests/consensus/conversations show members at work.
 """
@@ -11,8 +11,10 @@ snapshot_transfer, replication, member_changes.
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
+from raftreg import versions
 from raftreg.consensus import StateMachine
 from raftreg.consensus import messages as m
+from raftreg.consensus.core.commit_records import CommitRecords
 from raftreg.consensus.core.disk_health import DiskHealth
 from raftreg.consensus.core.election import Election
 from raftreg.consensus.core.member import Member, Message
@@ -27,6 +29,7 @@ from raftreg.consensus.core.syncobj import LEADER
 from raftreg.consensus.environment import Callbacks, Timing
 from raftreg.consensus.members import APP, CONFIG, NO_OP, Members
 from raftreg.consensus.storage.atomic_files import RESTORE_FILES_HINT
+from raftreg.consensus.storage.history import History
 from raftreg.consensus.storage.raft_log import LogRecords, RaftLog
 from raftreg.consensus.storage.snapshot_files import Snapshot, SnapshotStore
 from raftreg.errors import Damaged, Fatal, NewerFormat, NotLeader, Overloaded
@@ -106,6 +109,7 @@ class Raft:
         self._use_members()
         if snapshot is not None:
             self._load_first(store, snapshot)
+        self.commit_records.replay()
         member.show_connected(member.shadow)  # the pseudo-peer that stands for a single voter's own disk
 
     def _create_components(self, member: Member, store: SnapshotStore) -> None:
@@ -123,6 +127,7 @@ class Raft:
             member, progress, self.election, self.read_index, self.transfer, self.disk
         )
         self.changes = MemberChanges(member, progress, self.election, self.machine, self._append_members)
+        self.commit_records = CommitRecords(member)
         self.handlers: Mapping[str, Handler] = {
             m.APPEND_ENTRIES: self.replication.on_append,
             m.ACK: self.replication.on_ack,
@@ -204,14 +209,20 @@ class Raft:
     def _apply_some(self) -> None:
         """Apply one batch of entries, or fewer if time runs short: even a small command may move many services."""
         member = self.member
+        history = member.history
         is_behind = member.commit_index - member.applied_index > BEHIND
         deadline = member.now() + (BEHIND_S if is_behind else APPLIED_S)
         for _ in range(BEHIND_SLICES if is_behind else 1):
-            for command, _, _ in member.committed_entries():
+            for command, index, term in member.committed_entries():
                 if len(command) >= LARGE_BYTES and self._decode_ahead(command):
                     return
                 self._apply(command)
                 member.note_applied()
+                # After a restart, the history has the entries up to the recorded commit index already.
+                if index > history.last_index and (
+                    history.origin or self.machine.level() >= versions.HISTORIES
+                ):
+                    history.add(command, index, term)
                 if member.now() >= deadline:
                     return
 
@@ -313,6 +324,7 @@ class Raft:
         member = self.member
         self.machine.become(decoded)
         self.newer.on_snapshot_loaded(snapshot.index)
+        member.history = History(snapshot.history)
         member.log.base = snapshot.members_entry
         if not clear:
             member.log.align(snapshot.previous, snapshot.newest)

@@ -341,6 +341,7 @@ class Replication:
             self._verified_index = max(verified_index, self._verified_in(append.term))
             self._verified_term = append.term
         else:
+            member.check_leader_entry(append.prev_index, append.prev_term)
             self._retry_at = self._retry_index(append.prev_index)
         member.deliver(peer, translated)
         self._ack_cap = None
@@ -361,11 +362,14 @@ class Replication:
         matching_count = 0
         for entry in entries:
             if log.term_at(entry.index) != entry.term:
+                if entry.index <= log.last:
+                    self.member.check_leader_entry(entry.index, entry.term)
                 break
             matching_count += 1
         new_entries = entries[matching_count:]
         last_retained = new_entries[0].index - 1 if new_entries else log.last
         # Leader completeness (section 5.4): every leader has all committed entries, so none can conflict.
+        # The check above leaves out the entries of the snapshot that this process started from.
         committed = self.member.commit_index
         if last_retained < min(log.last, committed):
             raise Fatal(

@@ -246,6 +246,7 @@ class SnapshotTransfer:
             return
         if chunk.term > member.term:
             member.adopt_term(peer, chunk.term)
+        member.check_leader_entry(chunk.last_index, chunk.last_term)
         self.election.heard_leader()
         if not self._needs_snapshot(chunk.last_index, chunk.last_term):
             self._confirm(peer, chunk.last_index)

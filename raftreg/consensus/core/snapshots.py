@@ -184,6 +184,7 @@ class Snapshotter:
         state = self.machine.freeze()
         level = self.machine.level()
         members_entry = self.member.log.members_at(newest.index)
+        history = self.member.history.summary_at(newest.index, newest.term)
         self._running = id_
         self._postponed_ticks = 0
         effort = self.machine.effort()
@@ -195,7 +196,9 @@ class Snapshotter:
                     self.member.callbacks.rest()
 
         def write() -> object:
-            return effort, self.store.save(Snapshot(newest, previous, members_entry, chunks(), level))
+            return effort, self.store.save(
+                Snapshot(newest, previous, members_entry, chunks(), level, history)
+            )
 
         self.member.callbacks.jobs(write, self._on_written)
 

@@ -345,6 +345,7 @@ class RaftRunner:
         await self.calls.stop()
         if self._timer is not None:
             self._timer.cancel()
+        self.raft.commit_records.write()
         await self.wal.close()
         await self._jobs.stop()
         self.raft.close()

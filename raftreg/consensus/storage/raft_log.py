@@ -46,6 +46,7 @@ _ADD = 0
 _TRUNCATE = 1
 _CLEAR = 2
 _META = 3
+_COMMIT = 4  # written from feature level `versions.HISTORIES` on
 _FREE_BATCH = 64  # entries freed per event loop iteration; each may be 512 KiB
 _REPLAY_KEEP = 1024  # entries that recovery keeps in memory although a snapshot covers them
 _REPLAY_KEEP_BYTES = 8 << 20  # the same in bytes
@@ -103,6 +104,11 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
         self.durable = 0  # index of the last entry on this node's disk
         self.base = base
         self.committed = 1  # the commit index known at the start: that of the genesis or of a snapshot
+        # From the newest commit record: a committed entry, and where the running checksum begins (see `history`).
+        self.recorded_commit = 0
+        self.recorded_origin = 0
+        # If set, it is called before an entry is appended. What it records shares that entry's fsync.
+        self.before_add: Callable[[], None] | None = None
         self.on_members: Callable[[], None] | None = None
         # (index, error) of configuration entries in a newer release's format.
         self.newer: list[tuple[int, str]] = []
@@ -131,6 +137,8 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
                     del entries[: min(covered - entries[0].index, len(entries) - 1)]
             elif kind == _META:
                 _, self._term, self._vote = fields
+            elif kind == _COMMIT:
+                _, self.recorded_commit, self.recorded_origin = fields
             elif kind == _TRUNCATE:
                 del entries[max(0, fields[1] - entries[0].index) if entries else 0 :]
             elif kind == _CLEAR:
@@ -199,6 +207,8 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
         """Append one entry. Its index must follow the last one."""
         if self.entries and idx != self.entries[-1].index + 1:
             raise Fatal(f"append at index {idx} after {self.entries[-1].index}")
+        if self.before_add is not None:
+            self.before_add()
         entry = LogEntry(command, idx, term)
         # Python does this only for plain tuples. A long log would add tens of milliseconds to a full collection.
         untrack(entry)
@@ -297,7 +307,7 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
         """Do nothing: the owner of the write-ahead log closes it."""
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:  # pysyncobj's names
-        """Do nothing: the commit index is volatile, and a restarted node learns it from the leader."""
+        """Do nothing: a restarted node learns from the leader how far to apply. See also `record_commit`."""
 
     def getRaftCommitIndex(self) -> int:  # pysyncobj's name
         """Return the initial commit index. Starting from 1, a leader would scan millions of indexes for seconds."""
@@ -317,6 +327,12 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
         return self._vote
 
     # -- beyond pysyncobj's interface --
+    def record_commit(self, index: int, origin: int) -> None:
+        """Record that the entries up to `index` are committed. The record follows them, so it never outlives them."""
+        self.recorded_commit = index
+        self.recorded_origin = origin
+        self.wal.append(msgpack.packb((_COMMIT, index, origin)))
+
     def on_synced(self, seq: int) -> None:
         """Note that the records up to number `seq` are durable."""
         unsynced = self._unsynced

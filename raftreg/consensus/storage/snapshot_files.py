@@ -2,7 +2,7 @@
 
     snapshot-<20-digit index>   magic, then chunks of length (4 bytes), CRC32C (4 bytes) and data; the last is empty
     first chunk                 msgpack [version, cluster id, newest entry, previous entry, [term, index, members]]
-                                and, in version 2, the cluster's feature level
+                                and, from version 2, the cluster's feature level; in version 3, a `HistorySummary`
     other chunks                the serialized state machine
 
 The file contains nothing node-specific, so the leader sends it to other members unchanged. A snapshot without a
@@ -32,6 +32,7 @@ from raftreg.consensus.storage.atomic_files import (
 )
 from raftreg.consensus.storage.checksum import crc32c
 from raftreg.consensus.storage.disk import Disk, RealDisk
+from raftreg.consensus.storage.history import Checkpoint, HistorySummary
 from raftreg.consensus.storage.raft_log import LogEntry, MembersEntry
 from raftreg.errors import Damaged, NewerFormat, StartRefused
 from raftreg.structs import FrozenStruct
@@ -44,6 +45,7 @@ _HEAD_BYTES_MAX = 16 << 20  # two log entries and a configuration
 # Format versions. The second adds the feature level and is written if that is not 1.
 _BASE_FORMAT = 1
 _LEVEL_FORMAT = 2
+_HISTORY_FORMAT = 3  # written from feature level `versions.HISTORIES` on
 _PREFIX = "snapshot-"
 _DAMAGED_PREFIX = "damaged-snapshot-"
 RETAINED_COUNT = 2
@@ -66,6 +68,7 @@ class Snapshot(FrozenStruct, frozen=True):
     members_entry: MembersEntry
     state: Iterable[bytes]
     level: int = 1  # the feature level, which limits what `state` may contain
+    history: HistorySummary | None = None
 
     def __post_init__(self) -> None:
         """Accept plain sequences for the entries."""
@@ -88,15 +91,18 @@ class Snapshot(FrozenStruct, frozen=True):
 def encode(cluster_id: str, snapshot: Snapshot) -> Iterator[bytes]:
     """Yield the bytes of a snapshot file, a chunk at a time."""
     entry = snapshot.members_entry
-    head: list[object] = [
-        _BASE_FORMAT if snapshot.level == 1 else _LEVEL_FORMAT,
+    fields: list[object] = [
         cluster_id,
         list(snapshot.newest),
         list(snapshot.previous),
         [entry.term, entry.index, entry.members.encode()],
     ]
-    if snapshot.level != 1:
-        head.append(snapshot.level)
+    if snapshot.history is not None:
+        head = [_HISTORY_FORMAT, *fields, snapshot.level, snapshot.history]
+    elif snapshot.level != 1:
+        head = [_LEVEL_FORMAT, *fields, snapshot.level]
+    else:
+        head = [_BASE_FORMAT, *fields]
     yield _MAGIC + _chunk(msgpack.packb(head))
     for data in _coalesce(snapshot.state):
         yield _chunk(data)
@@ -137,7 +143,11 @@ def _decode(path: str, cluster_id: str, read: Read, size: int) -> Snapshot:
         version, *fields = msgpack.unpackb(head)
         _check_version(path, version)
         cluster, newest, previous, (term, index, members), *more = fields
-        (level,) = more if version == _LEVEL_FORMAT else (1, *more)
+        history = None
+        if version == _HISTORY_FORMAT:
+            *more, (origin, checkpoints) = more
+            history = HistorySummary(origin, [Checkpoint(*point) for point in checkpoints])
+        (level,) = more if version >= _LEVEL_FORMAT else (1, *more)
         _check_level(path, level)
         decoded = Members.decode(members)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
@@ -150,14 +160,14 @@ def _decode(path: str, cluster_id: str, read: Read, size: int) -> Snapshot:
         raise Damaged(
             path, len(_MAGIC), f"a snapshot of cluster {cluster}, not {cluster_id}", RESTORE_FILES_HINT
         )
-    return Snapshot(newest, previous, MembersEntry(term, index, decoded), state, level)
+    return Snapshot(newest, previous, MembersEntry(term, index, decoded), state, level, history)
 
 
 def _check_version(path: str, version: object) -> None:
     if type(version) is not int or version < 1:
         raise Damaged(path, len(_MAGIC), f"a head of format {version}", RESTORE_FILES_HINT)
-    if version > _LEVEL_FORMAT:
-        raise NewerFormat(f"format version {version} is newer than this raftreg knows ({_LEVEL_FORMAT})")
+    if version > _HISTORY_FORMAT:
+        raise NewerFormat(f"format version {version} is newer than this raftreg knows ({_HISTORY_FORMAT})")
 
 
 def _check_level(path: str, level: object) -> None:

@@ -3,7 +3,16 @@
 A mutant monkey-patches methods for the duration of a run; production code has no hooks for it.
 """
 
-from raftreg.sim.mutants import absences, configuration, disks, leadership, members, messages, service
+from raftreg.sim.mutants import (
+    absences,
+    configuration,
+    disks,
+    histories,
+    leadership,
+    members,
+    messages,
+    service,
+)
 from raftreg.sim.mutants.mutant import MUTANTS, Mutant
 
 __all__ = [
@@ -12,6 +21,7 @@ __all__ = [
     "absences",
     "configuration",
     "disks",
+    "histories",
     "leadership",
     "members",
     "messages",

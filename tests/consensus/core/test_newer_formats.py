@@ -207,7 +207,7 @@ def test_feature_level_1_writes_the_original_snapshot_format() -> None:
 
 def test_newer_snapshot_is_not_reported_as_corrupt() -> None:
     for blob, what in (
-        (_with_version(3), "format version 3 is newer than this raftreg knows"),
+        (_with_version(4), "format version 4 is newer than this raftreg knows"),
         (
             _blob(LEVEL + 1),
             f"feature level {LEVEL + 1} is newer than this raftreg knows",

@@ -1,0 +1,65 @@
+"""A cluster and the one that `raftreg recover` made from it do not serve side by side."""
+
+import signal
+from pathlib import Path
+
+from click.testing import CliRunner
+
+from raftreg.cli.root import raftreg
+from raftreg.consensus.cluster.identity import read_identity
+from tests.e2e.cluster import Cluster, Node, wait_until
+from tests.e2e.test_identity import exit_line, is_in
+
+
+def recover(node: Node, *options: str, exit_code: int = 0) -> str:
+    result = CliRunner().invoke(raftreg, ["recover", "--data-dir", str(node.data), *options])
+    assert exit_code == result.exit_code, result.output
+    return result.output
+
+
+def recover_from(node: Node) -> str:
+    return recover(node, "--from-this-node", "--yes-i-understand", str(read_identity(node.data).cluster_id))
+
+
+def keyed_cluster(folder: Path) -> Cluster:
+    key = str(folder / "key")
+    assert 0 == CliRunner().invoke(raftreg, ["keygen", key]).exit_code
+    return Cluster(folder, cluster_key_file=key)
+
+
+def test_old_members_halt_until_they_are_resumed(tmp_path: Path) -> None:
+    with keyed_cluster(tmp_path) as cluster:
+        cluster.start()
+        assert 200 == cluster["n1"].put("/v1/kv/order", b"paid").status
+        for node in cluster.running():
+            node.kill()
+        assert "still running" not in recover_from(cluster["n1"])
+        cluster.start("n1")
+        old_members = [cluster["n2"], cluster["n3"]]
+        for node in old_members:
+            node.start()
+        for node in old_members:
+            assert "which `raftreg recover` has replaced" in exit_line(node)
+
+        cluster["n1"].kill()
+        cluster["n2"].start()
+        assert "raftreg recover --resume" in exit_line(cluster["n2"])
+
+        assert "has not halted" in recover(cluster["n1"], "--resume", exit_code=1)
+        for node in old_members:
+            recover(node, "--resume")
+        cluster.start("n2", "n3")
+        assert "paid" == cluster["n2"].get("/v1/kv/order?raw").text
+
+
+def test_mistaken_recovery_halts_only_the_recovered_node(tmp_path: Path) -> None:
+    with keyed_cluster(tmp_path) as cluster:
+        cluster.start()
+        node = cluster["n1"]
+        wait_until("n1 has met both peers", lambda: is_in(node))
+        node.signal(signal.SIGTERM)
+        node.wait()
+        assert "still running (n2, n3)" in recover_from(node)
+        node.start()
+        assert "still has a leader" in exit_line(node)
+        assert 200 == cluster["n2"].put("/v1/kv/order", b"paid").status
