@@ -276,12 +276,17 @@ def _retries(on: str, times: int = _TRIES) -> Json:
 _IS_READ: Final[Json] = {"name": ":method", "string_match": {"safe_regex": {"regex": "GET|HEAD"}}}
 _RETRIED_READS: Final = _retries(f"{_CONNECT_FAILURES},reset")
 _RETRIED_WRITES: Final = _retries(_CONNECT_FAILURES)
+# A request that has reached an instance is never repeated.
+NO_RETRIES: Final = Retries(times=0, connect_failure=False, statuses=(), conditions=())
 
 
 def routes_of(action: Action) -> Iterator[Json]:
     """Yield the Envoy routes of an action: one for reads and one for the rest, unless it has a retry policy."""
     to = _destination(action)
     edits = fields_of(action.edits)
+    if action.retries == NO_RETRIES:
+        yield {"match": action.match, "route": to | {"retry_policy": _RETRIED_WRITES}, **edits}
+        return
     if action.retries is not None:
         times, connect_failure, statuses, conditions = action.retries
         on = [_CONNECT_FAILURES] * connect_failure + ["retriable-status-codes"] * bool(statuses)
@@ -397,7 +402,7 @@ def grpc_routes_of(action: Action) -> Iterator[Json]:
         to["hash_policy"] = action.hashed
     times = _TRIES if action.retries is None else min(action.retries.times, _GRPC_RETRIES_MAX)
     on = _UNAVAILABLE if action.retries is None else _grpc_conditions(action.retries)
-    retry_match = reads_of(match) if action.retries is None else match if on else None
+    retry_match = reads_of(match) if action.retries is None else match if on and times else None
     if retry_match is not None:
         yield {"match": retry_match, "route": to | {"retry_policy": {"retry_on": on, "num_retries": times}}}
     if retry_match != match:

@@ -4,15 +4,12 @@ import re
 from typing import Any, Final
 
 from raftreg.formats.lazy_regex import lazy_pattern
+from raftreg.xds.read_methods import any_read, is_read, reads_beginning_with, reads_longer_than
 
 Match = dict[str, Any]
-# Methods with these prefixes are assumed to be read-only, and are retried by default.
-_VERBS: Final = ("Get", "List", "Find", "Search", "Check", "Watch", "Read", "Lookup", "Count")
-_NAME_TAIL: Final = "[A-Za-z0-9]*"
-_READ: Final = f"({'|'.join(_VERBS)}){_NAME_TAIL}"
 _ANY_METHOD: Final = lazy_pattern(r"(.*/)(?:\.|\[\^/\]|\\w)[*+]")
 # A wildcard after the verb needs two slashes before it, or the verb could be the start of the service name.
-_READ_METHOD: Final = lazy_pattern(rf".*/{_READ}|/[^?*{{].*/{_READ}\.[*+]")
+_METHOD_PREFIX: Final = lazy_pattern(r"(/[^?*{].*/)([A-Za-z0-9]+)\.([*+])")
 _ESCAPE_OR_CLASS: Final = lazy_pattern(r"\\.|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\]\\])*\]")
 
 
@@ -41,32 +38,33 @@ def _matches_post(matcher: Match) -> bool:
 
 def reads_of(match: Match) -> Match | None:
     """Narrow a match to read-only methods. Return None if there are none, or if that cannot be expressed."""
-    if not match.get("case_sensitive", True):
-        return _reads_in_any_case({key: value for key, value in match.items() if key != "case_sensitive"})
+    ignores_case = not match.get("case_sensitive", True)
     if "path" in match:
-        return match if re.fullmatch(f"/[^/]+/{_READ}", match["path"]) else None
+        _, method = _split_path(match["path"], ignores_case)
+        return match if method is not None and is_read(method) else None
     prefix = match.get("prefix")
-    regex = _reads_under(prefix) if prefix else _reads_within(match["safe_regex"]["regex"])
-    others = {key: value for key, value in match.items() if key != "prefix"}
+    regex = _reads_under(prefix, ignores_case) if prefix else _reads_within(match["safe_regex"]["regex"])
+    others = {key: value for key, value in match.items() if key not in ("prefix", "case_sensitive")}
     return None if regex is None else others | {"safe_regex": {"regex": regex}}
 
 
-def _reads_in_any_case(match: Match) -> Match | None:
-    field = "path" if "path" in match else "prefix"
-    found = reads_of(match | {field: match[field].title()})
-    if found is None or "path" in found:
-        return found and match | {"case_sensitive": False}
-    return found | {"safe_regex": {"regex": "(?i)" + found["safe_regex"]["regex"]}}
+def _split_path(path: str, ignores_case: bool) -> tuple[str, str | None]:
+    """Return the service and the method, if any. Words need their capitals, of which only the first is certain."""
+    service, slash, method = path[1:].partition("/")
+    if ignores_case:
+        method = method.capitalize() if method.isupper() else method[:1].upper() + method[1:]
+    return service, method if slash else None
 
 
-def _reads_under(prefix: str) -> str | None:
-    service, slash, method = prefix[1:].partition("/")
-    if not (service + method).isascii() or "/" in method:
+def _reads_under(prefix: str, ignores_case: bool) -> str | None:
+    if not prefix.isascii():
         return None
-    if not slash:
-        return f"/{re.escape(service)}[^/]{'*' if service else '+'}/{_READ}"
-    verbs = [method] if re.fullmatch(_READ, method) else [verb for verb in _VERBS if verb.startswith(method)]
-    return f"/{re.escape(service)}/({'|'.join(verbs)}){_NAME_TAIL}" if verbs else None
+    service, method = _split_path(prefix, ignores_case)
+    service_regex = f"(?i:{re.escape(service)})" if ignores_case else re.escape(service)
+    if method is None:
+        return f"/{service_regex}[^/]{'*' if service else '+'}/{any_read()}"
+    methods = reads_beginning_with(method)
+    return None if methods is None else f"/{service_regex}/{methods}"
 
 
 def _reads_within(regex: str) -> str | None:
@@ -76,12 +74,19 @@ def _reads_within(regex: str) -> str | None:
     """
     if "\\Q" in regex or _has_alternatives(regex):
         return None
-    if _READ_METHOD.fullmatch(regex):
+    if is_read(regex.rpartition("/")[2]):
         return regex
+    if found := _METHOD_PREFIX.fullmatch(regex):
+        service, method, repeat = found.groups()
+        if not is_read(method):
+            return None
+        methods = reads_beginning_with(method) if repeat == "*" else reads_longer_than(method)
+        return f"{service}(?-i:{methods})"
     if regex in (".*", ".+", "/.*", "/.+"):
-        return f"/[^/]+/{_READ}"
+        return f"/[^/]+/{any_read()}"
     found = _ANY_METHOD.fullmatch(regex.removesuffix("$"))
-    return None if found is None else found[1] + _READ
+    # The route's expression may ignore case, which would hide where words begin.
+    return None if found is None else f"{found[1]}(?-i:{any_read()})"
 
 
 def _has_alternatives(regex: str) -> bool:

@@ -13,6 +13,7 @@ from raftreg.model import ConfigEntry
 from raftreg.model.instances import Instance, is_passing
 from raftreg.xds import headers, validation
 from raftreg.xds.envoy import (
+    NO_RETRIES,
     PROGRAM_SIZE_MAX,
     Action,
     ClusterOptions,
@@ -409,7 +410,7 @@ def _retries(to: Body) -> Retries | None:
     statuses = tuple(status for status in codes if status in validation.STATUSES)
     conditions = tuple(one for one in validation.RETRY_ON if one in (to.get("RetryOn") or ()))
     if not (statuses or conditions or to.get("NumRetries") or to.get("RetryOnConnectFailure")):
-        return None
+        return NO_RETRIES if to.get("NumRetries") == 0 else None
     times = min(max(1, to.get("NumRetries") or 1), validation.RETRIES_MAX)
     return Retries(times, bool(to.get("RetryOnConnectFailure")), statuses, conditions)
 

@@ -2,7 +2,9 @@
 
 import pytest
 
+from raftreg.api.schema.config_entry import _ROUTE, take
 from raftreg.model import ConfigEntry
+from raftreg.xds.envoy import NO_RETRIES, Action, grpc_routes_of
 from raftreg.xds.resources import Traffic
 from tests.xds.fixtures import endpoints, instance, made, resources, row
 
@@ -279,3 +281,11 @@ def test_a_redirect_to_a_datacenter_leaves_other_services_alone(redirect, expect
 
 def test_datacenters_have_no_effect_without_links():
     assert [1, 2] == ports(planned([("resolver", "web", {"Redirect": {"Datacenter": "dc2"}})]))
+
+
+def test_zero_retries_turn_off_the_repetition_of_reads():
+    route = take({"Destination": {"NumRetries": 0}}, _ROUTE, "", [])
+    (_, _, to), *_ = routes(planned([("router", "web", {"Routes": [route]})]))
+    assert "connect-failure,refused-stream" == to["retry_policy"]["retry_on"]
+    (grpc_route,) = grpc_routes_of(Action(match={"prefix": "/"}, clusters=(("web", 1),), retries=NO_RETRIES))
+    assert "retry_policy" not in grpc_route["route"]

@@ -104,7 +104,7 @@ _DESTINATION = Fields(
         "PrefixRewrite": _TEXT,
         "RequestTimeout": _DURATION,
         "IdleTimeout": _DURATION,
-        "NumRetries": _INT,
+        "NumRetries": ScalarShape("int", is_optional=True),
         "RetryOnConnectFailure": _FLAG,
         "RetryOnStatusCodes": ListShape(_INT),
         "RetryOn": _TEXTS,
