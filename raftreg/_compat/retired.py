@@ -5,7 +5,7 @@ from functools import reduce
 from operator import or_
 from typing import Any, TypeVar
 
-from msgspec import field
+from msgspec import field, structs
 
 from raftreg.access import AclResolver
 from raftreg.agent import registration
@@ -25,8 +25,11 @@ from raftreg.client.environment import DEFAULT_PORT, THIS_MACHINE
 from raftreg.client.errors import Unavailable
 from raftreg.client.failover import RegistryRequest, Reply
 from raftreg.clock import Clock
+from raftreg.dns import wire
+from raftreg.dns.plans import AnswerPlan, RecordGroup
+from raftreg.dns.records import Follow
 from raftreg.dns.server import DnsService
-from raftreg.dns.zone import reverse_digits
+from raftreg.dns.zone import ZoneQuery, reverse_digits
 from raftreg.errors import RaftregError, Refused
 from raftreg.formats.addresses import Address
 from raftreg.http.message import Request, Response
@@ -292,3 +295,15 @@ async def follow(
     async for reply in responses(requests, asked, state):
         state.confirm()
         yield reply
+
+
+def alias_plan(host: str, within: ZoneQuery, ttl: int, follow: Follow) -> AnswerPlan | None:
+    """Return a CNAME record and the records of its target as one group, or None if the host has no valid name."""
+    target = wire.encode_name(host)
+    if target is None:
+        return None
+    followed = follow(target, within)
+    records = [wire.record(wire.QUESTION_NAME, wire.CNAME, ttl, target)]
+    records += [(extra.owner or b"") + extra.rest for extra in followed.records]
+    group = RecordGroup(b"".join(records), len(records))
+    return structs.replace(within.found(((group,),)), outside=followed.outside)

@@ -1,17 +1,16 @@
 """ACL-filtered lookups for DNS, whose requests carry no token."""
 
 from collections.abc import Callable, Collection, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 from raftreg.access.authorizer import AclCaller
 from raftreg.access.guard import GuardedRegistry
 from raftreg.access.resolver import AclResolver
-from raftreg.errors import Denied
 from raftreg.model import PreparedQuery
 from raftreg.model.acl import ANONYMOUS
 from raftreg.registry import Registry
 from raftreg.state import QueryResult, StateQuery
-from raftreg.state.features.prepared_queries import PreparedQueryFor
+from raftreg.state.features.prepared_queries import PreparedQueries, PreparedQueryFor
 
 T = TypeVar("T")
 Lookup = Callable[[StateQuery[Any]], QueryResult[Any]]
@@ -31,7 +30,10 @@ class DnsLookup:
 
     def __call__(self, query: "StateQuery[T]", /) -> QueryResult[T]:
         """Return the filtered result. Raises Refused if this node's DNS token is unknown."""
-        return self.registry_of("").local(query)
+        registry = self.registry_of("")
+        # DNS uses this list only to see that `b.query` is the parent of `a.b.query`, which anyone may run.
+        is_query_list = isinstance(cast("object", query), PreparedQueries)
+        return (registry.whole if is_query_list else registry).local(query)
 
     def registry_of(self, secret: str) -> Registry:
         """Return the view of a token, or of this node's DNS token for "". Raises Refused if it is unknown."""
@@ -55,15 +57,10 @@ class DnsLookup:
         Raises Refused if that token is unknown.
         """
         access = self._access
-        lookup = PreparedQueryFor(name)
-        query = access.registry.local(lookup).value
-        if query is None or access.mode == "off":
+        # As over HTTP, whoever knows a query's name may run it. Only its result is filtered.
+        query = access.registry.local(PreparedQueryFor(name)).value
+        if query is None or access.mode == "off" or not query.token:
             return query, self
-        if not query.token:
-            try:
-                return self(lookup).value, self
-            except Denied:
-                return None, self
         return query, self.registry_of(query.token).local
 
     def _forget(self) -> None:

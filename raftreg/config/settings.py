@@ -375,7 +375,7 @@ SETTINGS: tuple[Setting, ...] = (
         "dns-udp-size-max",
         "Maximum size of a UDP response in bytes, even if the client allows more with EDNS.",
         parse_datagram_size,
-        default="1232",
+        default="65535",
         metavar="BYTES",
         in_dev=True,
     ),

@@ -1,6 +1,7 @@
 """The DNS server: serves `consul.` and an optional second domain from this node's local state.
 
-    query -> `wire` (parse) -> `zone` (interpret the name) -> `resolver` (build a cached plan) -> `plans` (render)
+    query -> `wire` (parse) -> `zone` (interpret the name) -> `resolver` (build a cached plan)
+          -> `selection` (choose for this answer) -> `plans` (render)
 
 Only `server` and `recursors` do I/O. Guarantees:
 

@@ -1,6 +1,6 @@
 """Answer plans: cacheable responses, before shuffling, truncation and the SOA serial are applied."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 from raftreg.dns import wire
@@ -65,9 +65,12 @@ class AnswerPlan(FrozenStruct, frozen=True):
     groups_max: int = 0  # 0: any number
     flags: int = wire.AA
     forward: bool = False  # a recursor may have an answer
-    outside: bytes | None = None  # an out-of-zone CNAME target for a recursor to resolve
+    outside: bytes | None = None  # a CNAME target that is still unresolved; in a reply, a recursor's job
     lacks: tuple[str, ...] = ()  # missing ACL permissions that filter this answer
     remote_query: RemoteQuery | None = None  # its result replaces this plan, which is the answer if it fails
+    # A name has only one CNAME, so each answer uses one of these plans. See `selection`.
+    aliases: tuple["AnswerPlan", ...] = ()
+    nearest: Mapping[bytes, "NearRecords"] | None = None  # by the packed address of a client
 
     def groups(self, token: Token, limit: int) -> list[RecordGroup]:
         """Return up to `limit` record groups (0 for all), in response order."""
@@ -84,6 +87,13 @@ class AnswerPlan(FrozenStruct, frozen=True):
         return selected
 
 
+class NearRecords(MutableStruct):
+    """The parts of a plan that describe the instances on one machine."""
+
+    groups: list[RecordGroup]
+    aliases: list[AnswerPlan]
+
+
 class ResponseLimits(MutableStruct):
     """Response limits: size in bytes and number of answers (0 for unlimited).
 
@@ -93,6 +103,12 @@ class ResponseLimits(MutableStruct):
     size: int
     answers: int = 0
     marks: bool = False
+    is_trimmed: bool = False  # set by `assemble` if it omits answers
+
+    @property
+    def groups_max(self) -> int:
+        """An upper bound on the answers that fit."""
+        return self.answers or self.size // _ANSWER_SIZE_MIN
 
 
 def soa_data(domain: bytes, serial: int) -> bytes:
@@ -125,14 +141,14 @@ def assemble(
         if not fits and any(group.extras for group in groups):
             out = _Sections(HEADER_SIZE + len(question.raw), size)
             fits = out.fill(groups, trims=True, texts=False)
-        if not space.marks:
-            fits = True
-        elif len(groups) < sum(map(len, plan.tiers)):
-            fits = False
+        fits = fits and len(groups) == sum(map(len, plan.tiers))
     else:
         fits = out.fill(plan.groups(token, 0), trims=False)
     if not fits:
-        flags |= wire.TC
+        space.is_trimmed = True
+        # Without TC, an empty answer would say that the name has no records.
+        if space.marks or not plan.trims or out.is_empty:
+            flags |= wire.TC
     for group in shuffled(plan.authority, token, 3) if plan.authority else ():
         out.authority(group.answers, group.extras)
     return out.message(question, wire.reply_flags(question.flags, flags, plan.rcode), plan.rcode)
@@ -165,6 +181,10 @@ class _Sections:
         self._answers: list[bytes] = []
         self._authorities: list[bytes] = []
         self._additional: list[bytes] = []
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._answers
 
     def fill(self, groups: Iterable[RecordGroup], *, trims: bool, texts: bool = True) -> bool:
         """Add answers while they fit with their additional records. Return whether all were added.

@@ -9,11 +9,11 @@ from msgspec import field
 from msgspec.structs import replace
 
 from raftreg.dns import wire
-from raftreg.dns.plans import AdditionalRecord, AnswerPlan, RecordGroup
+from raftreg.dns.plans import AdditionalRecord, AnswerPlan, NearRecords, RecordGroup
 from raftreg.dns.wire import QUESTION_NAME, encode_name, record
 from raftreg.dns.zone import Followed, ZoneQuery
 from raftreg.model import Node, PreparedQuery, RemoteNode, Service, WanAddresses
-from raftreg.model.instances import Instance, weight
+from raftreg.model.instances import Instance, machine_addresses, weight
 from raftreg.runtime.lru_cache import bounded_cache, put_bounded
 from raftreg.state import QueryResult, StateQuery
 from raftreg.structs import FrozenStruct, MutableStruct
@@ -57,6 +57,8 @@ class InstanceRecords(NamedTuple):
     place: Hashable = None
     group: RecordGroup | None = None
     host: str = ""
+    alias: AnswerPlan | None = None  # the CNAME for `host`
+    machines: tuple[bytes, ...] = ()  # the packed addresses of the clients that get this part first
 
 
 Make = Callable[[Instance], InstanceRecords | None]  # None for an instance that the question excludes
@@ -72,20 +74,28 @@ class CollectedRecords(MutableStruct):
     tiers: tuple[dict[Hashable, RecordGroup], dict[Hashable, RecordGroup]] = field(
         default_factory=lambda: ({}, {})
     )
-    hosts: tuple[list[str], list[str]] = field(default_factory=lambda: ([], []))
+    hosts: tuple[list[AnswerPlan], list[AnswerPlan]] = field(default_factory=lambda: ([], []))
     made: list[_BuiltEntry] = field(default_factory=list)
     rest: Iterator[Instance] | None = None  # unprocessed instances, once the work has started
     # Results of the previous build, keyed by `id()` of the service record.
     known: dict[int, _BuiltEntry] = field(default_factory=dict)
+    nearest: dict[bytes, NearRecords] = field(default_factory=dict)
 
     def add(self, part: InstanceRecords | None) -> None:
         if part is None:
             return
         self.is_any = True
         if part.group is not None:
-            self.tiers[part.tier].setdefault(part.place, part.group)
-        elif part.host:
-            self.hosts[part.tier].append(part.host)
+            group = self.tiers[part.tier].setdefault(part.place, part.group)
+            for machine in part.machines:
+                self._near(machine).groups.append(group)
+        elif part.alias is not None:
+            self.hosts[part.tier].append(part.alias)
+            for machine in part.machines:
+                self._near(machine).aliases.append(part.alias)
+
+    def _near(self, machine: bytes) -> NearRecords:
+        return self.nearest.setdefault(machine, NearRecords(groups=[], aliases=[]))
 
     def go_on(self, make: Make) -> None:
         """Process the next batch of instances. Raises Unfinished if more remain."""
@@ -158,8 +168,8 @@ class HostAddress(FrozenStruct, frozen=True):
         return _RECORD_TYPES[4 if len(self.address) == 4 else 6]
 
     def serves(self, question_type: int) -> bool:
-        """Return whether the address answers a question of this type. It answers TXT questions too, as in Consul."""
-        return question_type in (self.record_type, wire.ANY, wire.TXT)
+        """Return whether the address answers a question of this type."""
+        return question_type in (self.record_type, wire.ANY)
 
 
 @bounded_cache(65_536, 1024 * 1024, len)
@@ -243,7 +253,14 @@ _PRIORITY = 1
 
 
 def instances_plan(
-    instances: Sequence[Instance], tier: Tier, within: ZoneQuery, ttl: int, follow: Follow, collect: Collect
+    instances: Sequence[Instance],
+    tier: Tier,
+    within: ZoneQuery,
+    ttl: int,
+    follow: Follow,
+    collect: Collect,
+    *,
+    is_near_client: bool = False,
 ) -> AnswerPlan:
     """Return the plan for the instances that `tier` selects. May raise Unfinished."""
     # For a large service, clients must look up the targets in the zone themselves.
@@ -254,8 +271,13 @@ def instances_plan(
         if number is None:
             return None
         if within.type == wire.SRV:
-            return _srv(number, instance, within, ttl, lead)
-        return _address(number, instance, within, ttl)
+            part = _srv(number, instance, within, ttl, lead)
+        else:
+            part = _address(number, instance, within, ttl)
+        if is_near_client:
+            addresses = map(packed, machine_addresses(instance))
+            part = part._replace(machines=tuple(address for address in addresses if address))
+        return part
 
     found = collect(instances, make)
     if not found.is_any:
@@ -263,26 +285,26 @@ def instances_plan(
     first, second = found.tiers
     if first and second:
         second = {place: group for place, group in second.items() if place not in first}
-    hosts = [*found.hosts[0], *found.hosts[1]]
-    if hosts and not first and not second:  # Host names are used only if there are no IP addresses.
-        return alias_plan(hosts[0], within, ttl, follow) or within.empty()
-    return within.found((tuple(first.values()), tuple(second.values())))
+    plan = within.found((tuple(first.values()), tuple(second.values())))
+    aliases = found.hosts[0] or found.hosts[1]
+    # A CNAME cannot stand beside addresses, and not every client follows one. So addresses win, as in Consul.
+    # An SRV name gets none: a resolver that has seen a CNAME looks for the SRV records at its target.
+    if aliases and not first and not second and not within.is_srv_name:
+        plan = AnswerPlan(aliases=tuple(aliases), by_chance=True)
+    return replace(plan, nearest=found.nearest) if found.nearest else plan
 
 
 def _follow_nothing(name: bytes, within: ZoneQuery) -> Followed:
     return Followed()
 
 
-def alias_plan(host: str, within: ZoneQuery, ttl: int, follow: Follow) -> AnswerPlan | None:
-    """Return a CNAME record and the records of its target as one group, or None if the host has no valid name."""
+def cname_plan(host: str, ttl: int) -> AnswerPlan | None:
+    """Return a CNAME record whose target is still to be followed, or None if the host has no valid name."""
     target = encode_name(host)
     if target is None:
         return None
-    followed = follow(target, within)
-    records = [record(QUESTION_NAME, wire.CNAME, ttl, target)]
-    records += [(extra.owner or b"") + extra.rest for extra in followed.records]
-    group = RecordGroup(b"".join(records), len(records))
-    return replace(within.found(((group,),)), outside=followed.outside)
+    cname = RecordGroup(record(QUESTION_NAME, wire.CNAME, ttl, target))
+    return AnswerPlan(tiers=((cname,),), outside=target)
 
 
 def _place(node: Node, service: Service, within: ZoneQuery) -> HostAddress | None:
@@ -296,9 +318,9 @@ def _place(node: Node, service: Service, within: ZoneQuery) -> HostAddress | Non
 def _address(tier: int, instance: Instance, within: ZoneQuery, ttl: int) -> InstanceRecords:
     """Return the address of an instance. Instances with the same address give one record."""
     place = _place(instance[0], instance[1], within)
-    if place is None or place.host:
-        return InstanceRecords(tier, host="" if place is None else place.host)
-    if not place.serves(within.type):
+    if place is not None and place.host:
+        return InstanceRecords(tier, host=place.host, alias=cname_plan(place.host, ttl))
+    if place is None or not place.serves(within.type):
         return InstanceRecords(tier)
     return InstanceRecords(
         tier, place.address, RecordGroup(record(QUESTION_NAME, place.record_type, ttl, place.address))

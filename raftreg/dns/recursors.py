@@ -1,4 +1,4 @@
-"""Forwards out-of-zone queries to the configured recursors, trying each in order."""
+"""Forwards out-of-zone queries to the configured recursors, beginning with the one that responded last."""
 
 import asyncio
 import socket
@@ -74,6 +74,8 @@ def _read_name(message: bytes, at: int) -> tuple[bytes, int]:
 
 
 TIMEOUT_S: Final = 2.0  # for each server
+# The first recursor may know names that its fallbacks do not, so one query tries it again after this time.
+RETURN_S: Final = 30.0
 RECORDS_MAX: Final = 4096  # records to take from an answer: as many as a message over TCP can hold
 _MESSAGE_MAX: Final = 65_535
 _MISMATCHES_MAX: Final = 16  # mismatched datagrams to ignore before trying the next server
@@ -85,6 +87,8 @@ class Recursors:
     def __init__(self, addresses: Sequence[Address], clock: Clock) -> None:
         self._addresses = tuple(addresses)
         self._clock = clock
+        self._preferred = 0  # the position of the recursor to begin with
+        self._returns_at = 0.0
 
     async def improve(self, answerer: Responder, query: bytes, reply: DnsReply, *, udp: bool) -> bytes:
         """Return a recursor's response, or `reply` extended with the records of its out-of-zone CNAME target."""
@@ -110,8 +114,10 @@ class Recursors:
         # CNAMEs come first. As with instances, a client needs only some of the addresses.
         has_address = any(_is_address(record) for record in records[:count])
         is_truncated = count < len(records) and (space.marks or not has_address)
+        answerer.trimmed += count < len(records)
         more = replace(
             plan,
+            trims=False,
             tiers=(*plan.tiers, (RecordGroup(b"".join(records[:count]), count),)),
             flags=plan.flags | (wire.TC if is_truncated else 0),
         )
@@ -124,14 +130,27 @@ class Recursors:
         """
         number = self._clock.token(2)
         sent = number + query[2:]
-        for address in self._addresses:
+        start = self._preferred
+        is_choosing = False  # whether the next recursor that responds becomes the preferred one
+        if start and self._clock.now() >= self._returns_at:
+            self._returns_at = self._clock.now() + RETURN_S
+            start = 0
+            is_choosing = True
+        for position in (*range(start, len(self._addresses)), *range(start)):
+            address = self._addresses[position]
             try:
                 async with asyncio.timeout(TIMEOUT_S):
                     response = await _query_udp(address, sent)
                     if response[2] & wire.TC >> 8 and not udp:
                         response = await _query_tcp(address, sent)
             except (TimeoutError, OSError, asyncio.IncompleteReadError):
+                # An error response may concern only one name, so only silence changes the order.
+                is_choosing |= position == start
                 continue
+            if is_choosing:
+                is_choosing = False
+                self._preferred = position
+                self._returns_at = self._clock.now() + RETURN_S
             if response[3] & 0x0F in (wire.NOERROR, wire.NXDOMAIN):
                 return query[:2] + response[2:]
         return None

@@ -4,6 +4,7 @@ A resolver handles one query and records the topics that its plan depends on, fo
 """
 
 from collections.abc import Sequence
+from itertools import chain
 from typing import TypeVar
 
 from msgspec.structs import replace
@@ -22,14 +23,14 @@ from raftreg.dns.records import (
     Make,
     RecordCollector,
     address_record,
-    alias_plan,
+    cname_plan,
     instances_plan,
     node_place,
     text_extras,
 )
 from raftreg.dns.remote import ALL_LABEL, RemoteLookups, remote_topic
 from raftreg.dns.remote_queries import RemoteQueryResult
-from raftreg.dns.wire import QUESTION_NAME, encode_name, labels_of, record, split_records
+from raftreg.dns.wire import QUESTION_NAME, labels_of, record, split_records
 from raftreg.dns.zone import (
     AddressDnsName,
     Followed,
@@ -45,7 +46,7 @@ from raftreg.dns.zone import (
 from raftreg.errors import Refused
 from raftreg.formats.durations import parse_duration
 from raftreg.model import SERVER_SERVICE, query_templates
-from raftreg.model.instances import NEAR_AGENT, Instance, has_tags, is_critical, is_passing, select
+from raftreg.model.instances import NEAR_AGENT, NEAR_IP, Instance, has_tags, is_critical, is_passing, select
 from raftreg.state import StateQuery, Topic
 from raftreg.state.features.prepared_queries import PreparedQueryFor
 from raftreg.state.queries import ConnectHealth, NodeServices, ServiceHealth
@@ -54,6 +55,7 @@ T = TypeVar("T")
 
 LEVELS_MAX = 3  # maximum depth when following names
 SERVERS_MAX = 3
+_TARGET_RECORDS_MAX = 8  # More additional records for one SRV target would crowd out other instances.
 _FAILED = AnswerPlan(wire.SERVFAIL)
 _ARPA_LABELS = 2  # labels of in-addr.arpa and ip6.arpa, which every name server has
 
@@ -175,7 +177,10 @@ class Resolver:
             case NodeDnsName():
                 return self._node(parsed_name, within, datacenter)
             case QueryDnsName():
-                return self._plan_prepared_query(parsed_name, within)
+                plan = self._plan_prepared_query(parsed_name, within)
+                if plan.rcode == wire.NXDOMAIN and parsed_name.literal:
+                    return self._plan_prepared_query(QueryDnsName(parsed_name.literal), within)
+                return plan
             case AddressDnsName():
                 return self._address(parsed_name.address, within)
             case NonTerminal():
@@ -220,12 +225,9 @@ class Resolver:
         return is_passing(checks) if self._settings.only_passing else not is_critical(checks)
 
     def _address(self, address: bytes | None, within: ZoneQuery) -> AnswerPlan:
-        """Answer a `HEX.addr` name, even for non-address query types, as Consul does.
-
-        A query for the other address family gets no records: clients send both, and some resolvers fail on a mismatch.
-        """
+        """Answer a `HEX.addr` name."""
         kind = wire.A if address is not None and len(address) == 4 else wire.AAAA
-        if address is None or (within.type in (wire.A, wire.AAAA) and within.type != kind):
+        if address is None or within.type not in (kind, wire.ANY):
             return within.empty()
         return AnswerPlan(
             tiers=((RecordGroup(record(within.name, kind, self._settings.node_ttl, address)),),)
@@ -259,7 +261,13 @@ class Resolver:
 
         def plan_of(found: Sequence[Instance], within: ZoneQuery) -> AnswerPlan:
             return instances_plan(
-                found, tier, within, ttl, self._follow, self._collect(within, query.modify_index)
+                found,
+                tier,
+                within,
+                ttl,
+                self._follow,
+                self._collect(within, query.modify_index),
+                is_near_client=near == NEAR_IP,
             )
 
         plan = plan_of(self._read(health, lookup), within)
@@ -273,13 +281,7 @@ class Resolver:
         return plan
 
     def _follow(self, name: bytes, within: ZoneQuery) -> Followed:
-        """Follow a name and return its records, except TXT records."""
-        followed = self._follow_all(name, within)
-        retained = tuple(extra for extra in followed.records if extra.rest[:2] != wire.TXT.to_bytes(2))
-        return Followed(retained, followed.outside)
-
-    def _follow_all(self, name: bytes, within: ZoneQuery) -> Followed:
-        """Follow a name, resolving it like an ANY query if it is in the zone."""
+        """Return the additional records for an SRV target. If it has many, the client must look them up."""
         folded = name.lower()
         labels = labels_of(folded)
         domain = self._domain(labels)
@@ -287,15 +289,20 @@ class Resolver:
             return Followed(outside=name)
         if within.level <= 1:
             return Followed()
-        plan = self._plan_zone(labels, self._zone_query(wire.ANY, folded, domain, within.level - 1))
+        inner = self._zone_query(wire.ANY, folded, domain, within.level - 1)
+        plan = self._plan_zone(labels, inner)
+        if len(plan.aliases) == 1:
+            plan = plan.aliases[0]
         records: list[AdditionalRecord] = []
-        for tier in plan.tiers:
-            for group in tier:
-                parts = split_records(group.answers)
-                records += [
-                    AdditionalRecord(name if owner == QUESTION_NAME else owner, rest) for owner, rest in parts
-                ]
-        return Followed(tuple(records), plan.outside)
+        for group in chain.from_iterable(plan.tiers):
+            for _, rest in split_records(group.answers):
+                if rest[:2] != wire.TXT.to_bytes(2):
+                    records.append(AdditionalRecord(name, rest))
+            if len(records) > _TARGET_RECORDS_MAX:
+                return Followed()
+        if plan.outside is not None:
+            records += self._follow(plan.outside, inner).records
+        return Followed(tuple(records))
 
     def _node(self, parsed_name: NodeDnsName, within: ZoneQuery, datacenter: str) -> AnswerPlan:
         found = self._read_in(datacenter, NodeServices(parsed_name.name))
@@ -312,20 +319,18 @@ class Resolver:
         ttl = self._settings.node_ttl
         place = None if within.type == wire.TXT else node_place(node, within.type)
         if place is not None and place.host:
-            plan = alias_plan(place.host, within, ttl, self._follow_all) or plan
+            plan = cname_plan(place.host, ttl) or plan
         elif place is not None:
             plan = AnswerPlan(
                 tiers=((RecordGroup(record(QUESTION_NAME, place.record_type, ttl, place.address)),),)
             )
         texts = text_extras(node, QUESTION_NAME, ttl)
-        if not texts:
-            return replace(plan, by_chance=False, trims=False)
-        if within.type not in (wire.ANY, wire.TXT):
-            more: tuple[RecordGroup, ...] = (RecordGroup(b"", 0, texts),)
-        else:
-            more = tuple(RecordGroup(QUESTION_NAME + extra.rest) for extra in texts)
-            plan = replace(plan, soa="")
-        return replace(plan, tiers=(*plan.tiers, more), by_chance=False, trims=False)
+        if texts and within.type in (wire.ANY, wire.TXT):
+            answers = tuple(RecordGroup(QUESTION_NAME + extra.rest) for extra in texts)
+            plan = replace(plan, tiers=(*plan.tiers, answers), soa="")
+        elif texts:
+            plan = replace(plan, tiers=(*plan.tiers, (RecordGroup(b"", 0, texts),)))
+        return plan if plan.outside is None else AnswerPlan(aliases=(plan,))
 
     def _negative_plan(
         self, name: str, endings: CachedValue[frozenset[str]], within: ZoneQuery
@@ -353,10 +358,12 @@ class Resolver:
         return AnswerPlan(tiers=(tuple(groups),), by_chance=True, groups_max=SERVERS_MAX)
 
     def _reverse(self, query_name: bytes, kind: int, labels: list[bytes]) -> AnswerPlan:
-        """Answer a reverse lookup with the name of the node or service, for any query type.
+        """Answer a reverse lookup with the name of the node or service.
 
         An unknown address is NXDOMAIN, unless a recursor knows it. We are not authoritative for other names under arpa.
         """
+        # The parent is within any zone that a resolver may have delegated to this node.
+        parent = query_name[1 + query_name[0] :]
         reverse_address = reverse_digits(labels)
         names = self._name_indexes.reverse
         self.topics.update(names.topics)
@@ -365,14 +372,10 @@ class Resolver:
             if len(digits) < 2 * size and names.has_below(size, digits):
                 return AnswerPlan(soa="authority", domain=query_name, forward=len(labels) == _ARPA_LABELS)
             name = names.find(bytes.fromhex(digits)) if len(digits) == 2 * size else None
+            if name is not None and kind in (wire.PTR, wire.ANY):
+                return AnswerPlan(tiers=((RecordGroup(record(QUESTION_NAME, wire.PTR, 0, name)),),))
             if name is not None:
-                soa = "authority" if kind == wire.SOA else ""
-                domain = encode_name(DOMAIN) or wire.ROOT
-                return AnswerPlan(
-                    tiers=((RecordGroup(record(QUESTION_NAME, wire.PTR, 0, name)),),), soa=soa, domain=domain
-                )
+                return AnswerPlan(soa="authority", domain=parent)
         if len(labels) > _ARPA_LABELS and labels[-_ARPA_LABELS] in (b"in-addr", b"ip6"):
-            # The parent is within any zone that a resolver may have delegated to this node.
-            parent = query_name[1 + query_name[0] :]
             return AnswerPlan(wire.NXDOMAIN, soa="authority", domain=parent, forward=True)
         return AnswerPlan(wire.SERVFAIL, flags=wire.RA, forward=True)

@@ -11,14 +11,15 @@ from msgspec.structs import replace
 
 from raftreg.access.authorizer import VALID_TOKEN
 from raftreg.clock import Clock
-from raftreg.config.dns import ZoneSettings
+from raftreg.config.dns import DOMAIN, ZoneSettings
 from raftreg.dns import wire
 from raftreg.dns.indexes import NameIndexes
 from raftreg.dns.plans import AnswerPlan, RemoteQuery, ResponseLimits, assemble, error_message
-from raftreg.dns.records import AT_ONCE, FindQuery, Lookup, RecordCollector, Unfinished
+from raftreg.dns.records import AT_ONCE, FindQuery, Lookup, RecordCollector, Unfinished, packed
 from raftreg.dns.remote import RemoteLookups, remote_topic
 from raftreg.dns.remote_queries import RemoteQueryResult
 from raftreg.dns.resolver import Resolver
+from raftreg.dns.selection import choose_alias, follow_alias, nearest_first
 from raftreg.dns.wire import Malformed, Question, parse_question
 from raftreg.errors import Refused
 from raftreg.registry import EVERYTHING
@@ -36,7 +37,7 @@ NOTHING_YET = 1  # the index of a state before the first command
 
 # Query types with their own cache entry. All others get the same answer.
 _DISTINCT_TYPES = frozenset(
-    {wire.A, wire.AAAA, wire.SRV, wire.TXT, wire.ANY, wire.SOA, wire.NS, wire.AXFR, wire.IXFR}
+    {wire.A, wire.AAAA, wire.SRV, wire.TXT, wire.ANY, wire.SOA, wire.NS, wire.PTR, wire.AXFR, wire.IXFR}
 )
 
 _Key = tuple[bytes, int]
@@ -86,6 +87,9 @@ class Responder:
         self._plans: dict[_Key, AnswerPlan] = {}
         self._dependents: dict[Topic, set[_Key]] = {}
         self._plan_count = 0  # plans since the last `_forget_all`
+        domains = (wire.encode_name(name) for name in (DOMAIN, settings.alternative_domain) if name)
+        self._domains = tuple(domain for domain in domains if domain)
+        self.trimmed = 0  # answers that omitted records
 
     def answer(self, query: bytes, *, udp: bool = True) -> bytes:
         """Return the complete response, however long that takes, or b"" if none should be sent."""
@@ -94,10 +98,13 @@ class Responder:
             reply = self.reply(query, udp=udp, goes_on=True)
         return b"" if reply is None else reply.data
 
-    def reply(self, query: bytes, *, udp: bool = True, goes_on: bool = False) -> DnsReply | None:
+    def reply(
+        self, query: bytes, *, udp: bool = True, goes_on: bool = False, client: str = ""
+    ) -> DnsReply | None:
         """Return the response to a query, or None to ignore it: it is itself a response or has no complete header.
 
         The response for a large service is `is_unfinished` at first; each call with `goes_on` builds another batch.
+        `client` is the query's source address.
         """
         if len(query) < wire.HEADER_SIZE or query[2] & 0x80:
             return None
@@ -108,17 +115,47 @@ class Responder:
         except Malformed:
             return DnsReply(wire.bare_reply(query, wire.FORMERR), wire.FORMERR)
         try:
-            return self._reply(question, udp, goes_on)
+            return self._reply(question, udp, goes_on, client)
         except Unfinished:
             return DnsReply(b"", wire.SERVFAIL, is_unfinished=True)
 
-    def _reply(self, question: Question, udp: bool, is_resumed: bool) -> DnsReply:
+    def _reply(self, question: Question, udp: bool, is_resumed: bool, client: str) -> DnsReply:
         if question.edns_version > 0:
             return DnsReply(error_message(question, wire.BADVERS), wire.BADVERS)
         if question.klass not in (wire.IN, wire.CLASS_ANY):
             return DnsReply(error_message(question, wire.REFUSED), wire.REFUSED)
-        plan = self._plan(question, is_resumed)
+        plan = self._plan(question.name, question.type, is_resumed)
+        if plan.nearest is not None:
+            plan = self._for_client(plan, question, udp, client)
+        if plan.aliases:
+            plan = self._with_alias(plan, question, udp, is_resumed, client)
         return DnsReply(self.assemble(plan, question, udp), plan.rcode, question, plan)
+
+    def _for_client(self, plan: AnswerPlan, question: Question, udp: bool, client: str) -> AnswerPlan:
+        address = question.client or packed(client) or b""
+        return nearest_first(plan, address, self._clock.token, self._groups_needed(question, udp))
+
+    def _groups_needed(self, question: Question, udp: bool) -> int:
+        """Return one more than can fit, so that `assemble` notices when it trims."""
+        return self.space(question, udp).groups_max + 1
+
+    def _with_alias(
+        self, plan: AnswerPlan, question: Question, udp: bool, is_resumed: bool, client: str
+    ) -> AnswerPlan:
+        """Choose one of the plan's CNAMEs, and follow it within the zone. May raise Unfinished."""
+        alias = choose_alias(plan, self._clock.token)
+        assert alias.outside is not None
+        if question.type == wire.CNAME or not alias.outside.lower().endswith(self._domains):
+            return alias
+
+        def plan_of(name: bytes) -> AnswerPlan | None:
+            if not name.lower().endswith(self._domains):
+                return None
+            return self._for_client(
+                self._plan(name.lower(), question.type, is_resumed), question, udp, client
+            )
+
+        return follow_alias(alias, question, plan_of, self._clock.token, self._groups_needed(question, udp))
 
     def reply_from(
         self, question: Question, query: RemoteQuery, result: RemoteQueryResult, *, udp: bool
@@ -126,6 +163,8 @@ class Responder:
         """Return the response for the result of a plan's `remote_query`. Call it again while it `is_unfinished`."""
         try:
             plan = self._resolver().plan_remote_result(question, query, result)
+            if plan.aliases:
+                plan = self._with_alias(plan, question, udp, is_resumed=True, client="")
         except Unfinished:
             return DnsReply(b"", wire.SERVFAIL, is_unfinished=True)
         except Refused:  # the node's DNS token is unknown
@@ -135,14 +174,17 @@ class Responder:
 
     def assemble(self, plan: AnswerPlan, question: Question, udp: bool) -> bytes:
         """Render a plan as a response message."""
-        return assemble(
+        space = self.space(question, udp)
+        message = assemble(
             plan,
             question,
-            self.space(question, udp),
+            space,
             self._clock.token,
             serial=int(self._clock.wall()) if plan.soa else 0,
             flags=wire.RA if self._settings.recurses else 0,
         )
+        self.trimmed += space.is_trimmed
+        return message
 
     def space(self, question: Question, udp: bool) -> ResponseLimits:
         """Return the response limits, from the client's buffer size and the settings."""
@@ -155,9 +197,8 @@ class Responder:
             min(size, settings.udp_size_max, UDP_SIZE_MAX), answers_max, settings.enable_truncate
         )
 
-    def _plan(self, question: Question, is_resumed: bool) -> AnswerPlan:
-        kind = question.type if question.type in _DISTINCT_TYPES else 0
-        key = question.name, kind
+    def _plan(self, name: bytes, kind: int, is_resumed: bool) -> AnswerPlan:
+        key = name, kind if kind in _DISTINCT_TYPES else 0
         if self._rtt_expiries and self._rtt_expiries.get(key, math.inf) < self._clock.now():
             del self._rtt_expiries[key]
             self._plans.pop(key, None)
@@ -210,7 +251,8 @@ class Responder:
         return None
 
     def _keep(self, key: _Key, plan: AnswerPlan, resolver: Resolver) -> None:
-        self._plan_count += 1 + sum(map(len, plan.tiers)) // AT_ONCE  # a large plan counts as several
+        size = sum(map(len, plan.tiers)) + len(plan.aliases)
+        self._plan_count += 1 + size // AT_ONCE  # a large plan counts as several
         if self._plan_count > PLANS_MAX:
             self._forget_all()
         self._plans[key] = plan

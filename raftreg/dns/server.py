@@ -68,6 +68,8 @@ def bind_udp(family: int, host: str, port: int) -> socket.socket:
     try:
         udp.setblocking(False)
         udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER)
+        # On macOS, the send buffer also limits the size of a datagram, to 9 KiB by default.
+        udp.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _RECEIVE_BUFFER)
         if family == socket.AF_INET6:
             udp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         if host == "::":
@@ -99,7 +101,7 @@ def _as_source(level: int, kind: int, info: bytes) -> tuple[int, int, bytes]:
 IDLE_S: Final = 10.0  # an idle connection is closed after this time
 WRITE_S: Final = 5.0  # write timeout per response
 CONNECTIONS_MAX: Final = 512
-FORWARDED_MAX: Final = 256  # UDP queries waiting for a recursor, another datacenter or a large answer
+FORWARDED_MAX: Final = 256  # waiting queries, for each of the things that they can wait for
 _DATAGRAMS_AT_ONCE: Final = 64  # so that a flood leaves time for other work
 _TIME_SLICE_S: Final = 0.002
 _QUERY_MAX: Final = 4096  # bytes that are parsed, because a query of 64 KiB can take milliseconds
@@ -139,6 +141,11 @@ class DnsListener:
         self._tasks: set[asyncio.Task[None]] = set()
         self._connections = 0
         self._build_lock = asyncio.Lock()
+        # Separate limits, so that a silent recursor or datacenter cannot fail the names that do not need it.
+        self._build_slots = asyncio.Semaphore(FORWARDED_MAX + CONNECTIONS_MAX)
+        self._datacenter_slots = asyncio.Semaphore(FORWARDED_MAX)
+        self._forward_slots = asyncio.Semaphore(FORWARDED_MAX)
+        self._alias_slots = asyncio.Semaphore(FORWARDED_MAX)
 
     async def start(self) -> None:
         """Listen. Raises OSError if the address cannot be bound."""
@@ -200,7 +207,7 @@ class DnsListener:
                 # A client closed its port before the answer came. This socket still works.
                 log.debug("DNS: a datagram was not received: %s", error)
                 continue
-            reply = self._reply(query, udp=True)
+            reply = self._reply(query, path.client[0], udp=True)
             if reply is None:
                 continue
             self._report_filtered(reply, path.client)
@@ -219,12 +226,8 @@ class DnsListener:
         self._count(wire.RCODES.get(rcode, str(rcode)), "udp")
 
     def _respond_later(self, query: bytes, reply: DnsReply, path: ReturnPath) -> None:
-        if len(self._tasks) >= FORWARDED_MAX + self._connections:
-            self._send(wire.bare_reply(query, wire.SERVFAIL), wire.SERVFAIL, path)
-            return
-
         async def respond() -> None:
-            data = await self._complete(query, reply, udp=True)
+            data = await self._complete(query, reply, path.client[0], udp=True)
             self._send(data, data[3] & 0x0F, path)
 
         self._spawn(asyncio.get_running_loop().create_task(respond()))
@@ -255,19 +258,21 @@ class DnsListener:
 
     async def _serve_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Answer queries in order until the client times out or disconnects (RFC 7766)."""
+        peer = writer.get_extra_info("peername")
+        client = peer[0] if peer else ""
         while True:
             async with asyncio.timeout(IDLE_S):
                 query = await reader.readexactly(int.from_bytes(await reader.readexactly(2)))
             self._budget.note_request(cast("asyncio.Transport", writer.transport))
             await wait_for_slot(REQUESTS)
-            reply = None if writer.is_closing() else self._reply(query, udp=False)
+            reply = None if writer.is_closing() else self._reply(query, client, udp=False)
             if reply is None:
                 return
-            self._report_filtered(reply, writer.get_extra_info("peername"))
+            self._report_filtered(reply, peer)
             data = reply.data
             rcode = reply.rcode
             if self._is_incomplete(reply):
-                data = await self._complete(query, reply, udp=False)
+                data = await self._complete(query, reply, client, udp=False)
                 rcode = data[3] & 0x0F
                 if writer.is_closing():
                     return
@@ -283,28 +288,36 @@ class DnsListener:
         if self._note is not None and reply.plan is not None and reply.plan.lacks:
             self._note(str(client[0]) if isinstance(client, tuple) else "DNS", reply)
 
-    def _reply(self, query: bytes, *, udp: bool, is_resumed: bool = False) -> DnsReply | None:
+    def _reply(self, query: bytes, client: str, *, udp: bool, is_resumed: bool = False) -> DnsReply | None:
         try:
-            return self._responder.reply(query[:_QUERY_MAX], udp=udp, goes_on=is_resumed)
+            return self._responder.reply(query[:_QUERY_MAX], udp=udp, goes_on=is_resumed, client=client)
         except Exception:  # A bug fails only this query.
             log.exception("DNS: a query failed unexpectedly: %r", query[:300])
             return DnsReply(wire.bare_reply(query, wire.SERVFAIL), wire.SERVFAIL)
 
-    async def _complete(self, query: bytes, reply: DnsReply, *, udp: bool) -> bytes:
+    async def _complete(self, query: bytes, reply: DnsReply, client: str, *, udp: bool) -> bytes:
         """Finish a response that needs a recursor, another datacenter or several event loop iterations."""
         if reply.is_unfinished:
-            async with self._build_lock:  # one at a time, so that each iteration builds one batch
+            if self._build_slots.locked():
+                return wire.bare_reply(query, wire.SERVFAIL)
+            # One at a time, so that each iteration builds one batch.
+            async with self._build_slots, self._build_lock:
                 while reply.is_unfinished:
                     await asyncio.sleep(0)
-                    reply = self._reply(query, udp=udp, is_resumed=True) or reply
+                    reply = self._reply(query, client, udp=udp, is_resumed=True) or reply
         reply = await self._with_remote_result(reply, udp=udp)
-        if self._may_recurse(reply):
-            assert self._recursors is not None
-            if not self._budget.may_borrow():
-                return wire.bare_reply(query, wire.SERVFAIL)
+        return await self._recurse(query, reply, udp=udp) if self._may_recurse(reply) else reply.data
+
+    async def _recurse(self, query: bytes, reply: DnsReply, *, udp: bool) -> bytes:
+        assert self._recursors is not None
+        is_alias = reply.plan is not None and reply.plan.outside is not None
+        slots = self._alias_slots if is_alias else self._forward_slots
+        if slots.locked() or not self._budget.may_borrow():
+            # A resolver can follow the CNAME itself.
+            return reply.data if is_alias else wire.bare_reply(query, wire.SERVFAIL)
+        async with slots:
             with self._budget.borrowing():
                 return await self._recursors.improve(self._responder, query, reply, udp=udp)
-        return reply.data
 
     async def _with_remote_result(self, reply: DnsReply, *, udp: bool) -> DnsReply:
         """Run the prepared query of another datacenter that the reply stands for, if any."""
@@ -312,7 +325,10 @@ class DnsListener:
         query = None if reply.plan is None else reply.plan.remote_query
         if query is None or question is None or self._remote_queries is None:
             return reply
-        result = await self._remote_queries.execute(query)
+        if self._datacenter_slots.locked():
+            return reply
+        async with self._datacenter_slots:
+            result = await self._remote_queries.execute(query)
         if result is None:
             return reply
         async with self._build_lock:
@@ -329,12 +345,17 @@ class DnsListener:
     def _may_recurse(self, reply: DnsReply) -> bool:
         """Return whether a recursor must be asked before the answer is sent."""
         plan = reply.plan
-        return self._recursors is not None and plan is not None and (plan.forward or plan.outside is not None)
+        if self._recursors is None or plan is None or reply.question is None:
+            return False
+        return plan.forward or (
+            plan.outside is not None and reply.question.type in (wire.A, wire.AAAA, wire.ANY)
+        )
 
 
 # --- Setup from the node's configuration
 
 PURPOSE = "DNS (--dns)"
+_TRIMMED_HELP: Final = "DNS answers that omitted records because of a limit on their size or number."
 
 
 class DnsService:
@@ -386,6 +407,7 @@ class DnsService:
             datacenters.on_topics(responder.on_remote_topics)
         registry.on_topics(responder.on_topics, keys=False)
         access.on_forget(responder.forget)
+        metrics.add_counter("dns_answers_trimmed", _TRIMMED_HELP, lambda: responder.trimmed)
 
         def note(client: str, reply: DnsReply) -> None:
             lookup.note(client, reply.plan.lacks if reply.plan is not None else ())

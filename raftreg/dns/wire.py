@@ -61,6 +61,8 @@ QUESTION_NAME: Final = b"\xc0\x0c"  # a pointer to the name in the question
 ROOT: Final = b"\0"
 
 _OPT_HEAD = ROOT + struct.pack(">H", OPT)
+# The start of a client subnet option (RFC 7871) with a /32 or a /128: code, length, family and prefix length.
+_WHOLE_CLIENT_ADDRESS: Final = (struct.pack(">HHHB", 8, 8, 1, 32), struct.pack(">HHHB", 8, 20, 2, 128))
 
 
 class Malformed(ValueError):
@@ -81,6 +83,7 @@ class Question(MutableStruct):
     klass: int
     udp_size: int | None = None
     edns_version: int = -1
+    client: bytes = b""  # the packed address of the original client, if a resolver passed it on
 
     @property
     def opcode(self) -> int:
@@ -132,7 +135,7 @@ def _find_edns(question: Question, data: bytes, at: int, others: int, additional
     """Parse the OPT record (RFC 6891), if any. Raises Malformed if the records overrun the message."""
     for number in range(others + additionals):
         start = at
-        at = _skip_name(data, at)
+        at = skip_name(data, at)
         if len(data) < at + 10:
             raise Malformed("a record is cut off")
         kind, klass, ttl, length = _RR_HEADER.unpack_from(data, at)
@@ -142,12 +145,12 @@ def _find_edns(question: Question, data: bytes, at: int, others: int, additional
         if kind == OPT and number >= others:
             if question.udp_size is not None or data[start] != 0:
                 raise Malformed("more than one OPT record, or one with a name")
-            _check_options(data[at - length : at])
+            _read_options(question, data[at - length : at])
             question.udp_size = klass
             question.edns_version = ttl >> 16 & 0xFF
 
 
-def _skip_name(data: bytes, at: int) -> int:
+def skip_name(data: bytes, at: int) -> int:
     """Return the offset after a name, without following pointers."""
     while at < len(data):
         length = data[at]
@@ -161,12 +164,15 @@ def _skip_name(data: bytes, at: int) -> int:
     raise Malformed("a name is malformed")
 
 
-def _check_options(data: bytes) -> None:
+def _read_options(question: Question, data: bytes) -> None:
     at = 0
     while at < len(data):
         if at + 4 > len(data):
             raise Malformed("an EDNS option is cut off")
-        at += 4 + int.from_bytes(data[at + 2 : at + 4])
+        end = at + 4 + int.from_bytes(data[at + 2 : at + 4])
+        if data.startswith(_WHOLE_CLIENT_ADDRESS, at):
+            question.client = data[at + 8 : end]
+        at = end
     if at != len(data):
         raise Malformed("an EDNS option is cut off")
 
@@ -201,12 +207,17 @@ def record(owner: bytes, kind: int, ttl: int, data: bytes) -> bytes:
     return owner + _RR_HEADER.pack(kind, IN, ttl, len(data)) + data
 
 
+def pointer(offset: int) -> bytes:
+    """Return a compression pointer to the name at this offset of a message."""
+    return (0xC000 | offset).to_bytes(2)
+
+
 def split_records(data: bytes) -> list[tuple[bytes, bytes]]:
     """Split records made by `record` into pairs of the owner and the rest."""
     records = []
     at = 0
     while at < len(data):
-        end = _skip_name(data, at)
+        end = skip_name(data, at)
         length = int.from_bytes(data[end + 8 : end + 10])
         records.append((data[at:end], data[end : end + 10 + length]))
         at = end + 10 + length

@@ -2,6 +2,7 @@
 
     [TAG.]NAME.service[.DC]     _NAME._TAG[.service][.DC]     NAME.connect[.DC]
     NODE.node[.DC]              NAME.query[.DC]               HEX.addr[.DC]
+                                _NAME._tcp.query[.DC]
 
 DC is the name of this datacenter or a linked one, or `all`. It may be followed by `.dc`, as in newer Consul releases.
 
@@ -37,6 +38,12 @@ class ZoneQuery(FrozenStruct, frozen=True):
     def domain_name(self) -> bytes:
         """The domain in wire form."""
         return encode_name(self.domain) or wire.ROOT
+
+    @property
+    def is_srv_name(self) -> bool:
+        """Whether the name has the form of RFC 2782, with underscores before the service and the protocol."""
+        first, *others = wire.labels_of(self.name)
+        return first.startswith(b"_") and any(label.startswith(b"_") for label in others)
 
     def absent(self) -> AnswerPlan:
         """Return the plan for a name that does not exist."""
@@ -92,7 +99,10 @@ class NodeDnsName(FrozenStruct, frozen=True):
 
 
 class QueryDnsName(FrozenStruct, frozen=True):
+    """A prepared query. For the form of RFC 2782, `literal` is the name as it was given."""
+
     name: str
+    literal: str = ""
 
 
 class AddressDnsName(FrozenStruct, frozen=True):
@@ -129,7 +139,7 @@ def parse_name(labels: list[bytes], datacenter: str) -> ParsedName | None:
         case b"node":
             return NodeDnsName(_text(b".".join(before)))
         case b"query":
-            return QueryDnsName(_text(b".".join(before)))
+            return _query(before)
         case _:
             return _address(before)
 
@@ -155,6 +165,16 @@ def _service(before: list[bytes]) -> ServiceDnsName | None:
         tag = before[1][1:]
         return ServiceDnsName(_text(name), "" if tag == _ANY_TAG else _text(tag)) if name and tag else None
     return ServiceDnsName(_text(before[-1]), _text(b".".join(before[:-1])))
+
+
+def _query(before: list[bytes]) -> QueryDnsName | NonTerminal:
+    """Parse a prepared query by its name, or in the form of RFC 2782."""
+    literal = _text(b".".join(before))
+    if before[-1] not in (b"_tcp", b"_udp"):
+        return QueryDnsName(literal)
+    if len(before) == 1:
+        return NonTerminal()
+    return QueryDnsName(_text(b".".join(before[:-1])).removeprefix("_"), literal)
 
 
 def _address(before: list[bytes]) -> AddressDnsName | None:

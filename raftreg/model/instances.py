@@ -26,6 +26,7 @@ Instance = tuple[Node, Service, tuple[Check, ...]]
 
 WEIGHT_MAX = 65_535
 NEAR_AGENT = "_agent"  # stands for the node that received the request
+NEAR_IP = "_ip"  # stands for the machine that sent the request
 _DEFAULT_WEIGHTS = Weights(1, 1)
 # Key in `Service.extra` and `Probe.options`: the folded address of the host that registered the record at an agent.
 SOURCE = "Source"
@@ -181,7 +182,20 @@ def shuffled(items: Sequence[T], token: Callable[[int], bytes], count: int | Non
     return drawn[:count]
 
 
-def nearest_first(instances: list[Instance], near: str, asked_node: str) -> list[Instance]:
-    """Move the instances on the node `near` to the front. Network coordinates are not used."""
+def machine_addresses(instance: Instance) -> set[str]:
+    """Return the folded addresses from which a client on the instance's machine would connect."""
+    node, service, _ = instance
+    address = fold_address(service.address or node.address)
+    source = service_source(service)
+    if not source:  # It was registered in the catalog, under the node that runs it.
+        return {address, fold_address(node.address)}
+    is_host_name = ":" not in address and not address.replace(".", "").isdigit()
+    return {source if is_host_name else address}
+
+
+def nearest_first(instances: list[Instance], near: str, asked_node: str, client: str = "") -> list[Instance]:
+    """Move the instances on the node `near`, or at the client, to the front. Network coordinates are not used."""
+    if near == NEAR_IP:
+        return sorted(instances, key=lambda instance: client not in machine_addresses(instance))
     name = (asked_node if near == NEAR_AGENT else near).lower()
     return sorted(instances, key=lambda instance: instance[0].name.lower() != name) if near else instances

@@ -121,6 +121,13 @@ def test_dns_runs_a_prepared_query_with_its_own_token(node):
     call(node, "DELETE", f"/v1/acl/token/{token['AccessorID']}", None, admin)
     assert "SERVFAIL" == rcode("own")
 
+    # A query without a token needs the permissions for its result, but none on the query.
+    anonymous = "/v1/acl/token/00000000-0000-0000-0000-000000000002"
+    assert 200 == call(node, "PUT", anonymous, identity, admin)[0]
+    assert "NOERROR" == rcode("bare")
+    assert 200 == call(node, "POST", "/v1/query", {"Name": "eu.db", "Service": {"Service": "db"}}, admin)[0]
+    assert "NOERROR" == rcode("db"), "NXDOMAIN for the parent would hide eu.db from resolvers"
+
 
 def test_acl_mode_cannot_go_below_a_members_minimum():
     with DevNode(node="n1", acl="allow") as node:

@@ -35,6 +35,10 @@ forward-zone:
 stub-zone:
     name: "consul"
     stub-addr: 127.0.0.1@{dns}
+forward-zone:
+    name: "forwarded"
+    forward-no-cache: yes
+    forward-addr: 127.0.0.1@{dns}
 stub-zone:
     name: "10.in-addr.arpa"
     stub-addr: 127.0.0.1@{dns}
@@ -49,8 +53,10 @@ def resolver(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, in
     """The address of an unbound that finds the zone at a node with a service."""
     folder = tmp_path_factory.mktemp("unbound")
     (port,) = free_ports(1)
-    with DevNode(node="n1") as node, (folder / "log").open("wb") as log:
+    with DevNode(node="n1", **{"dns-domain": "forwarded"}) as node, (folder / "log").open("wb") as log:
         assert 200 == request(node.port, "PUT", "/v1/catalog/register", _BODY).status
+        named = b'{"Name": "named", "Address": "db.example.com.node.consul", "Port": 82}'
+        assert 200 == request(node.port, "PUT", "/v1/agent/service/register", named).status
         config = folder / "unbound.conf"
         config.write_text(_CONFIG.format(port=port, folder=folder, dns=node.dns_port))
         process = subprocess.Popen(["unbound", "-d", "-c", str(config)], stdout=log, stderr=log)
@@ -94,3 +100,12 @@ def test_srv_records_and_their_targets_resolve(resolver: tuple[str, int]) -> Non
     (found,) = ask(resolver, record["data"]["target"], "AAAA")["answer"]
     assert "2001:db8::2" == found["data"]
     assert "NXDOMAIN" == ask(resolver, "none.service.consul", "A")["rcode"]
+
+
+@needs_program("unbound")
+@pytest.mark.parametrize("name", ["named.service.forwarded", "_named._tcp.service.consul"])
+def test_srv_records_of_host_names_resolve(resolver: tuple[str, int], name: str) -> None:
+    """With a forward zone, as in the manual. The form of RFC 2782 also works with a stub zone."""
+    assert "NOERROR" == ask(resolver, name, "A")["rcode"]
+    (record,) = ask(resolver, name, "SRV")["answer"]
+    assert "SRV" == record["type"]

@@ -208,7 +208,7 @@ def test_cnames_are_followed_within_the_zone(zone: Zone) -> None:
     zone.service("outside", "N2", service_id="o2")
     assert ["0 A 10.0.0.2"] == zone.answers("outside.service.consul")
     zone.node("alias", "n1.node.consul")
-    assert 4 == len(zone.ask("alias.node.consul").answer)
+    assert ["0 A 10.0.0.1", "0 CNAME n1.node.consul."] == zone.answers("alias.node.consul")
     zone.node("long", "x" * 64 + ".example")
     assert ("NOERROR", [], [SOA]) == _sections(zone, "long.node.consul", "A")
 
@@ -262,7 +262,7 @@ def test_reverse_lookup_prefers_nodes_to_services(zone: Zone) -> None:
         assert ("SERVFAIL", "qr rd ra") == (answer.rcode, answer.flags)
     zone.node("nine", "9.9.9.9")
     assert ["0 PTR nine.node.dc1.consul."] == zone.answers("9.9.9.9.in-addr.arpa", "PTR")
-    assert [SOA] == zone.ask("9.9.9.9.in-addr.arpa", "SOA").authority
+    assert ("NOERROR", []) == _sections(zone, "9.9.9.9.in-addr.arpa", "SOA")[:2]
 
 
 def test_other_domains_are_refused(zone: Zone) -> None:

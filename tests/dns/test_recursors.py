@@ -1,5 +1,6 @@
 """Forwarding queries for other domains to a fake recursor."""
 
+import asyncio
 import socket
 import threading
 from collections.abc import Callable, Iterator
@@ -8,9 +9,11 @@ from contextlib import contextmanager
 import pytest
 
 from raftreg.dns import recursors
+from raftreg.dns import server as dns_server
 from tests.dev_node import DevNode
 from tests.dns.messages import Message, encode_name, make_query, parse
-from tests.e2e.cluster import request
+from tests.dns.zones import Chance
+from tests.e2e.cluster import request, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -186,3 +189,51 @@ def test_all_records_of_a_host_name_are_added(aliases: int, addresses: int) -> N
             assert 1 + aliases + addresses == len(_ask(node, name, tcp=True).answer)
             short = _ask(node, name)
             assert (aliases == 30) == ("tc" in short.flags) != (" A 192.0.2." in short.answer[-1])
+
+
+def test_silent_recursor_is_skipped_until_it_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    queried = []
+    silent = {"first"}
+
+    async def query_udp(address: str, query: bytes) -> bytes:
+        queried.append(address)
+        if address in silent:
+            raise TimeoutError
+        return _answer(query)
+
+    def order() -> list[str]:
+        queried.clear()
+        assert asyncio.run(client._query(make_query("www.example.com"), udp=True))
+        return queried
+
+    monkeypatch.setattr(recursors, "_query_udp", query_udp)
+    clock = Chance()
+    client = recursors.Recursors(["first", "second"], clock)
+    assert ["first", "second"] == order()
+    assert ["second"] == order()
+    silent.clear()
+    clock.moment += recursors.RETURN_S
+    assert ["first"] == order()
+    assert ["first"] == order()
+
+
+def test_waiting_recursions_leave_room_for_local_names(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dns_server, "FORWARDED_MAX", 1)
+    monkeypatch.setattr(recursors, "TIMEOUT_S", 60)
+    received = []
+
+    def respond(query: bytes) -> list[bytes]:
+        received.append(query)
+        return [] if b"hangs" in query else [_answer(query)]
+
+    with name_server(respond) as server, DevNode(**{"dns-recursors": server}) as node:
+        body = b'{"Name": "web", "Address": "www.example.com"}'
+        assert 200 == request(node.port, "PUT", "/v1/agent/service/register", body).status
+        with socket.socket(type=socket.SOCK_DGRAM) as sock:
+            sock.sendto(make_query("hangs.example"), ("127.0.0.1", node.dns_port))
+        wait_until("the only slot is taken", lambda: received)
+        assert "SERVFAIL" == _ask(node, "www.example.com").rcode
+        assert FOUND == _ask(node, "web.service.consul").answer[1:]
+        assert ["web.service.consul. 0 CNAME www.example.com."] == _ask(
+            node, "web.service.consul", "TXT"
+        ).answer

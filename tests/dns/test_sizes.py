@@ -47,8 +47,7 @@ def test_answer_limit_is_configurable() -> None:
     assert answer.size <= 512
 
 
-def test_udp_response_stays_within_1232_bytes() -> None:
-    """Larger datagrams are fragmented, and fragments get lost."""
+def test_udp_response_stays_within_the_clients_size_and_the_setting() -> None:
     for size_max, edns, expected in (
         (1232, 4096, 1232),
         (4096, 4096, 4096),
@@ -60,7 +59,7 @@ def test_udp_response_stays_within_1232_bytes() -> None:
             answer = zone.ask("web.service.consul", kind, edns=edns)
             assert expected - 60 < answer.size <= expected
             assert "qr aa rd" == answer.flags
-    assert 1232 == ZoneSettings().udp_size_max
+    assert 40 == len(_zone(40, ZoneSettings()).ask("web.service.consul", "SRV", edns=8192).answer)
     assert 300 == len(zone.ask("web.service.consul", udp=False).answer)
 
 

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from raftreg.api.callers import source_address
 from raftreg.api.context import ApiContext
 from raftreg.api.registry_calls import read, read_cached, write
 from raftreg.api.request_options import RequestOptions, check_datacenter, parse_options
@@ -285,7 +286,10 @@ async def execute(context: ApiContext, request: Request) -> Response:
         if selected:
             break
     found = instances.nearest_first(
-        instances.shuffled(selected, context.clock.token), near, context.node_name
+        instances.shuffled(selected, context.clock.token),
+        near,
+        context.node_name,
+        source_address(context, request),
     )
     before = {
         "Service": service.service,

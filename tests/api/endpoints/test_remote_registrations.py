@@ -194,3 +194,14 @@ def test_ipv6_addresses_are_bracketed_before_a_port() -> None:
     there = aimed_at(check, "2001:db8::7").probe
     assert there is not None
     assert "http://[2001:db8::7]:80/" == (there.options or {})["HTTP"]
+
+
+@async_test(run)
+async def test_prepared_query_near_ip_returns_the_clients_instance_first(trio: Trio) -> None:
+    addresses = {"10.7.7.1": "10.7.7.1", "10.7.7.2": "10.7.7.2", "10.7.7.3": "cache.example"}
+    for client, address in addresses.items():
+        await trio.put("a", SERVICE, {"Name": "cache", "ID": client, "Address": address}, client=client)
+    await trio.ask("a", "POST", "/v1/query", {"Name": "own", "Service": {"Service": "cache", "Near": "_ip"}})
+    for client, address in addresses.items():
+        result: Any = (await trio.ask("a", "GET", "/v1/query/own/execute", client=client)).json
+        assert address == result["Nodes"][0]["Service"]["Address"]
