@@ -1,5 +1,6 @@
 """A shell script that starts another program, for tests of signals to process groups."""
 
+from contextlib import suppress
 from pathlib import Path
 
 from tests.e2e.cluster import wait_until
@@ -23,3 +24,14 @@ def is_running(pid: int) -> bool:
         return "State:\tZ" not in Path(f"/proc/{pid}/status").read_text(encoding="utf-8")
     except (FileNotFoundError, ProcessLookupError):
         return False
+
+
+def children(pid: int) -> list[int]:
+    """Return the processes that the main thread has started or inherited, except watchdogs (Linux)."""
+    found = []
+    with suppress(FileNotFoundError, ProcessLookupError):
+        for child in Path(f"/proc/{pid}/task/{pid}/children").read_text(encoding="ascii").split():
+            with suppress(FileNotFoundError, ProcessLookupError):
+                if b"watchdog.py" not in Path(f"/proc/{child}/cmdline").read_bytes():
+                    found.append(int(child))
+    return found

@@ -1,6 +1,8 @@
 """Definitions that only programs written for release 0.1.0 use, and adapters for its signatures."""
 
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+import threading
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from contextlib import closing
 from functools import reduce
 from operator import or_
 from typing import Any, TypeVar
@@ -19,6 +21,8 @@ from raftreg.api.responses import FOUND
 from raftreg.api.schema import encode, snapshot_archive
 from raftreg.api.schema.encode import Json
 from raftreg.cli.common.environment import client_for
+from raftreg.cli.supervisor.child import Child
+from raftreg.cli.supervisor.signals import SERVER
 from raftreg.client.core.blocking_queries import responses
 from raftreg.client.core.transport import Requests
 from raftreg.client.environment import DEFAULT_PORT, THIS_MACHINE
@@ -275,6 +279,27 @@ def local_checks(context: ApiContext) -> list[Check]:
 def unknown_response() -> Response:
     """Return an empty 200 for deleting a missing record, as Consul's clients expect, with X-Raftreg-Found: false."""
     return Response(200, {FOUND: "false"})
+
+
+class ServiceProcess:
+    """The child process of `raftreg run` up to release 0.4.0. `beside` runs in a background thread."""
+
+    def __init__(
+        self,
+        command: tuple[str, ...],
+        environ: Mapping[str, str],
+        before_stop: Callable[[], None],
+        beside: Callable[[], None],
+    ) -> None:
+        self._child = Child(command, environ, SERVER, before_stop=before_stop)
+        threading.Thread(target=beside, daemon=True).start()
+
+    def wait(self) -> int:
+        return self._child.wait()
+
+    def end_descendants(self) -> None:
+        with closing(self._child):
+            self._child.wait_for_descendants()
 
 
 def is_filter(text: str) -> bool:

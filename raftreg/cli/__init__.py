@@ -12,6 +12,7 @@ Exit codes:
 """
 
 import gc
+import os
 import sys
 
 
@@ -21,6 +22,11 @@ def main() -> None:
         from raftreg.cli.cluster.agent_fast_start import run_agent
 
         run_agent(sys.argv[2:])
+    if os.getpid() == 1:
+        from raftreg.cli.supervisor.signals import exit_on_signals
+
+        # The kernel drops the signals for which PID 1 has no handler.
+        exit_on_signals()
     # Imported late, so that the fast path of `agent` does not load click.
     gc.disable()
     try:

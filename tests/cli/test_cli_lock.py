@@ -23,7 +23,7 @@ from raftreg.cli.supervisor import process_group
 from raftreg.client.keys.lock_keys import LOCK_FLAG, SEMAPHORE_FLAG, acquire_operations
 from tests.dev_node import DevNode
 from tests.e2e.cluster import request, wait_until
-from tests.processes import is_running, script_with_child, started_child
+from tests.processes import children, is_running, script_with_child, started_child
 
 SHOW = "import json, os; print(json.dumps({k: v for k, v in os.environ.items() if k.startswith('RAFTREG_')}))"
 
@@ -108,7 +108,7 @@ def test_command_gets_sigterm_when_the_lock_is_lost(node: DevNode) -> None:
 def test_sigterm_is_forwarded_and_the_lock_released(node: DevNode) -> None:
     run = process(node, "lock", "four", "--", "sleep", "60")
     wait_until("the lock", lambda: holder(node, "four/.lock"))
-    wait_until("the command", lambda: _children(run.pid) or None)
+    wait_until("the command", lambda: children(run.pid) or None)
     run.terminate()
     run.communicate(timeout=60)
     assert 128 + 15 == run.returncode
@@ -243,9 +243,39 @@ def test_a_lock_that_a_rule_rejects_fails_at_once(node: DevNode) -> None:
     assert 0 == invoke(node, "lock", "ruled/job", "--", "true").exit_code
 
 
-def _children(pid: int) -> str:
-    with open(f"/proc/{pid}/task/{pid}/children", encoding="ascii") as children:
-        return children.read()
+@pytest.mark.parametrize(
+    ("words", "passed_on", "taken"),
+    [
+        ("-avh from to", "-avh from to", None),
+        ("-h db --help", "-h db --help", None),
+        ("--dc dc2 --all=1 -", "--dc dc2 --all=1 -", None),
+        ("a --ttl 20s -h", "a -h", "--ttl"),
+        ("--timeout=9s a", "a", "--timeout"),
+        ("-- --ttl 20s -- a", "--ttl 20s -- a", None),
+    ],
+)
+def test_command_keeps_its_options_without_a_separator(node, capfd, words, passed_on, taken):
+    result = invoke(node, "lock", "--name", "-h", "options", "printf", "%s ", *words.split())
+    assert 0 == result.exit_code
+    assert passed_on == capfd.readouterr().out.strip()
+    if taken:
+        assert f"{taken} is taken as an option of `raftreg lock`, not of printf. Put `--`" in result.stderr
+    else:
+        assert "" == result.stderr
+
+
+def test_losing_the_lock_cuts_a_shutdown_short(node, tmp_path):
+    run = process(node, "lock", "stubborn", "--", *script_with_child(tmp_path, "trap '' TERM"))
+    child = started_child(tmp_path)
+    run.terminate()
+    assert "Waiting for the processes that sh started" in run.stderr.readline()
+    assert is_running(child), "5 s have passed"
+    assert holder(node, "stubborn/.lock")
+    request(node.port, "DELETE", "/v1/kv/stubborn/.lock")
+    _, errors = run.communicate(timeout=30)
+    assert 1 == run.returncode
+    assert "Killed the processes of sh" in errors
+    assert not is_running(child)
 
 
 @pytest.mark.parametrize(

@@ -275,16 +275,15 @@ def test_watch_reports_a_command_that_fails(start, node):
 def test_events_runs_a_command_again_that_could_not_be_started(monkeypatch, capsys):
     inputs = []
 
-    def run(command, **options):
-        inputs.append(options["input"])
+    def run(command, environ, stdin):
+        inputs.append(stdin)
         if len(inputs) == 1:
             raise OSError(errno.ENOMEM, "Cannot allocate memory")
-        return subprocess.CompletedProcess(command, 0)
+        return 0
 
-    monkeypatch.setattr(subprocess, "run", run)
+    monkeypatch.setattr("raftreg.cli.watches.events.run_handler", run)
     monkeypatch.setattr("raftreg.cli.watches.events._PAUSE_MAX_S", 0.01)
     run_at_bursts(iter([("change", {"Changes": [{"Key": "a"}]})]), "reload")
-    wait_until("the second attempt", lambda: len(inputs) == 2, 10)
     assert inputs[0] == inputs[1]
     assert "Cannot allocate memory" in capsys.readouterr().err
 

@@ -119,6 +119,21 @@ def test_events_prints_each_change(cli: Runner, node: DevNode) -> None:
         assert "e/a b" == json.loads(line_of(as_json))["Changes"][0]["Key"]
 
 
+def test_events_as_json_has_a_line_for_a_reset() -> None:
+    with DevNode() as node:
+        backup = request(node.port, "GET", "/v1/snapshot").body
+        request(node.port, "PUT", "/v1/kv/app/a", b"1")
+        with following(node.address, "events", "--since", "1", "--under", "app/", "--json") as process:
+            change = json.loads(line_of(process))
+            request(node.port, "PUT", "/v1/snapshot", backup)
+            assert "was reset" in process.stderr.readline()
+            request(node.port, "PUT", "/v1/kv/app/b", b"1")
+            reset = json.loads(line_of(process))
+    assert reset["Reset"] is True
+    assert [] == reset["Changes"]
+    assert change.keys() == reset.keys() - {"Reset"}
+
+
 class _DyingNode(Stranger):
     """Its event stream ends within the message that follows the first one."""
 

@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 from tests.e2e.cluster import free_ports
+from tests.processes import children
 
 SERVICE = (sys.executable, str(Path(__file__).with_name("service.py")))
 
@@ -40,6 +41,7 @@ class Running:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
+                process_group=0,  # as under a shell with job control
                 env={key: value for key, value in (own | environ).items() if value is not None},
             )
 
@@ -57,10 +59,7 @@ class Running:
         self._listen.touch()
 
     def children(self):
-        """The processes below it (Linux)."""
-        pid = self.process.pid
-        path = Path(f"/proc/{pid}/task/{pid}/children")
-        return [int(child) for child in path.read_text().split()] if path.exists() else []
+        return children(self.process.pid)
 
     def said(self):
         """The lines of raftreg."""

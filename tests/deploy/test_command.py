@@ -91,12 +91,7 @@ def test_command_that_was_never_registered_is_stopped_without_a_drain(tmp_path):
 
 def test_terminal_ctrl_c_reaches_the_command_only_through_raftreg(tmp_path):
     """Otherwise it would stop before it is deregistered."""
-    program = (
-        "import signal, sys, time\n"
-        "signal.signal(signal.SIGINT, lambda *_: sys.exit(5))\n"
-        "try: input()\n"
-        "except (OSError, EOFError): time.sleep(60)"
-    )
+    program = "import signal, sys, time\nsignal.signal(signal.SIGINT, lambda *_: sys.exit(5))\ntime.sleep(60)"
     flags = ("--service", "typed", "--port", "1", "--check", "none", "--drain", "2s")
     with DevNode() as node:
         terminal, side = pty.openpty()

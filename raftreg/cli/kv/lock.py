@@ -5,7 +5,6 @@ import os
 import sys
 import threading
 from collections.abc import Sequence
-from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import Any, Final
@@ -19,7 +18,8 @@ from raftreg.cli.common.outages import CommandWatchState
 from raftreg.cli.common.transport import Client, CommandFailed, NotServing, Unreachable, call_with_timeout
 from raftreg.cli.common.typos import warn_about_keys
 from raftreg.cli.supervisor import process_group
-from raftreg.cli.supervisor.lock_process import supervise
+from raftreg.cli.supervisor.child import supervise
+from raftreg.cli.supervisor.signals import reap_orphans_as_pid_1
 from raftreg.client.keys.lock_keys import (
     RENEWALS_PER_TTL,
     RETRY_S,
@@ -44,29 +44,49 @@ BLOCK_S: Final = 10.0
 _SILENT_S: Final = 2 * BLOCK_S  # without a response for this long, it is an outage
 GRACE_S: Final = process_group.GRACE_S
 EXIT_LOST: Final = 1
-_CLEANUP_S: Final = 2.0  # timeout for releasing a lost lock, as the node may hang
+_CLEANUP_S: Final = 2.0  # timeout for ending a session that holds no lock, as the node may hang
 
 
 class _LockCommand(click.Command):
-    """Leaves a --dc that follows COMMAND to COMMAND, which may be another raftreg command."""
+    """Finds where COMMAND begins if there is no `--` before it, so that COMMAND keeps its options."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        words = list(args)
-        for at, word in enumerate(args):
-            if word.partition("=")[0] == "--dc":
-                with suppress(click.UsageError):
-                    before = self.make_parser(ctx).parse_args(words[:at])[0]
-                    if isinstance(before.get("command"), tuple) and before["command"]:
-                        # No real argument contains a NUL.
-                        words[at] = f"\0{word}"
-        rest = super().parse_args(ctx, words)
-        ctx.params["command"] = tuple(word.removeprefix("\0") for word in ctx.params.get("command") or ())
-        return rest
+        takes_value = {
+            name: not option.is_flag
+            for option in self.get_params(ctx)
+            if isinstance(option, click.Option)
+            for name in (*option.opts, *option.secondary_opts)
+        }
+        options: list[str] = []
+        arguments: list[str] = []  # PREFIX and COMMAND
+        words = iter(args)
+        for word in words:
+            name, equals, _ = word.partition("=")
+            is_after_command = len(arguments) > 1
+            # Scripts rely on our long options after COMMAND. A --dc there is meant for another raftreg command.
+            may_follow_command = name in takes_value and name not in ("--dc", *ctx.help_option_names)
+            if word == "--":
+                arguments.extend(words)
+            elif not word.startswith("-") or (is_after_command and not may_follow_command):
+                arguments.append(word)
+            else:
+                options.append(word)
+                if takes_value.get(name) and not equals:
+                    value = next(words, None)
+                    if value is None:
+                        # Click reports the missing value, or completes it.
+                        return super().parse_args(ctx, options)
+                    options.append(value)
+                if is_after_command and not ctx.resilient_parsing:
+                    output.warn(
+                        f"{name} is taken as an option of `raftreg lock`, not of {arguments[1]}. "
+                        "Put `--` between the options of `raftreg lock` and the command."
+                    )
+        return super().parse_args(ctx, [*options, "--", *arguments])
 
 
 @click.command(
     cls=_LockCommand,
-    context_settings={"ignore_unknown_options": True},
     short_help="Run a command while holding a distributed lock.",
 )
 @click.argument("prefix")
@@ -108,6 +128,7 @@ def lock(
     ttl_s = _seconds(ttl, "--ttl")
     if ttl_s <= 0:
         raise CommandFailed("--ttl must be at least 10s")
+    reap_orphans_as_pid_1()
     held = SessionLock(client_for(http_addr), key, ttl_s)
     held.create(name or f"raftreg lock {prefix}", ttl)
     try:
@@ -296,7 +317,7 @@ class SessionLock:
     def give_back(self) -> None:
         """Release the lock and destroy the session. If no node responds, the lock expires with the TTL."""
         self._ended.set()
-        if self.is_lost:
+        if self.is_lost or not self._environ:
             call_with_timeout(_CLEANUP_S, self._release)
         else:
             self._release()

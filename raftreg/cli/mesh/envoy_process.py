@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
-from raftreg.cli.supervisor.process_group import ProcessGroup
+from raftreg.cli.supervisor.process_group import ProcessGroup, Watchdog
 from raftreg.formats.addresses import Address
 
 _OPTIONS: Final = (
@@ -36,17 +36,21 @@ class EnvoyProcess:
         self._lock = threading.Lock()
         self._is_stopped = False
         self._group = ProcessGroup(self._command, os.environ)
+        self._watchdog = Watchdog()
+        self._watchdog.guard(self._group)
 
     def restart(self) -> None:
         """Start Envoy again after it has exited, unless another thread has called `stop`."""
         with self._lock:
             if not self._is_stopped:
                 self._group = ProcessGroup(self._command, os.environ)
+                self._watchdog.guard(self._group)
 
     def stop(self) -> None:
         with self._lock:
             self._is_stopped = True
         self._group.terminate()
+        self._watchdog.dismiss()
 
     def has_exited(self) -> bool:
         # A zombie still accepts signals. The main thread may have reaped it already.

@@ -3,7 +3,6 @@
 import os
 import shutil
 import signal
-import sys
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -27,6 +26,7 @@ from raftreg.cli.mesh.envoy_secrets import ADMIN_SOCKET, EnvoySecrets, private_d
 from raftreg.cli.mesh.hidden_upstreams import acls_hide
 from raftreg.cli.mesh.sidecar_ports import accepts_connections, in_use_error, reserve
 from raftreg.cli.mesh.sidecar_supervisor import SidecarSupervisor
+from raftreg.cli.supervisor.signals import exit_on_signals
 from raftreg.clock import SystemClock
 from raftreg.errors import ConfigError
 from raftreg.formats.addresses import LOOPBACK, Address, is_here
@@ -111,7 +111,8 @@ def running_sidecar(client: Client, options: SidecarOptions) -> Iterator[Sidecar
         if options.instance is not None:
             inbound = reserve(_inbound_address(options, options.instance.host), "--inbound", cleanup)
             identity = SidecarIdentity(options.service, inbound, options.instance.port)
-        _exit_on_signals()
+        # A signal before the program starts must run the cleanup too.
+        exit_on_signals()
         directory = private_directory(cleanup)
         admin = _admin_address(directory, cleanup)
         bootstrap = sidecar_bootstrap(
@@ -183,13 +184,6 @@ def _request_update(client: Client, service: str) -> None:
         raise Forbidden(str(client.failure(response)))
 
 
-def _exit_on_signals() -> None:
-    """Until the program starts, let a signal raise SystemExit, so that Envoy is stopped too."""
-    for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):
-        if signal.getsignal(number) == signal.SIG_DFL:
-            signal.signal(number, lambda received, _: sys.exit(128 + received))
-
-
 def _wait_until_ready(supervisor: SidecarSupervisor, listen: Address) -> None:
     """Wait until the program's first requests can succeed, but not through an outage of the nodes."""
     clock = SystemClock()
@@ -210,8 +204,6 @@ def _supervised(supervisor: SidecarSupervisor, listen: Address) -> Iterator[None
     lost = threading.Event()
 
     def supervise() -> None:
-        # Only the main thread may receive signals, or they would not interrupt its wait for the program.
-        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
         while not ended.wait(_SUPERVISION_S):
             try:
                 supervisor.step()

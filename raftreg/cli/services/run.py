@@ -1,21 +1,18 @@
 """`raftreg run`: starts a program and keeps it registered as a service instance while it runs.
 
 The main thread waits for COMMAND and forwards signals. A second thread probes the port and reports the result. A third
-deregisters the instance before it forwards a stop signal.
+deregisters the instance before a stop signal is forwarded.
 """
 
 import asyncio
 import os
-import queue
-import signal
 import socket
 import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import partial
-from types import FrameType
 from typing import Any, Final
 
 import click
@@ -29,7 +26,8 @@ from raftreg.cli.common.typos import warn_about_lists, warn_about_name
 from raftreg.cli.mesh.envoy import listen_address, xds_addresses
 from raftreg.cli.mesh.sidecar import Sidecar, SidecarOptions, running_sidecar
 from raftreg.cli.services.instances import host_problem
-from raftreg.cli.supervisor.process_group import ProcessGroup, exit_code
+from raftreg.cli.supervisor.child import Child
+from raftreg.cli.supervisor.signals import SERVER
 from raftreg.client.serving.host_address import SOURCE_HEADER, SOURCE_PATH, choose_address
 from raftreg.clock import SystemClock
 from raftreg.errors import ConfigError, RaftregError
@@ -160,95 +158,6 @@ def prober(check: str, address: Address) -> Callable[[], LocalProbeResult]:
             return LocalProbeResult("critical", str(error), answers=False)
 
     return probe
-
-
-# --- The child process. Stop signals wait for deregistration.
-
-STOPS: Final = frozenset({signal.SIGTERM, signal.SIGINT})
-# COMMAND has its own process group, so that Ctrl-C reaches only this process. Ignoring these signals lets that
-# background group use the terminal without being stopped.
-_IGNORED_SIGNALS: Final = frozenset({signal.SIGTTIN, signal.SIGTTOU})
-_CRASH_SIGNALS: Final = frozenset({signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL})
-_NOT_FORWARDED: Final = _CRASH_SIGNALS | {signal.SIGKILL, signal.SIGSTOP, signal.SIGCHLD}
-# Other signals go only to COMMAND itself: a server reloads on SIGHUP, but its workers would die.
-_GROUP_SIGNALS: Final = STOPS | {signal.SIGQUIT, signal.SIGTSTP, signal.SIGCONT}
-
-
-class ServiceProcess:
-    """A child process to which signals are forwarded."""
-
-    def __init__(
-        self,
-        command: tuple[str, ...],
-        environ: Mapping[str, str],
-        before_stop: Callable[[], None],
-        beside: Callable[[], None],
-    ) -> None:
-        """Start the program. Raises OSError if it cannot be started.
-
-        `before_stop` runs before the first stop signal is forwarded. `beside` runs in a background thread.
-        """
-        self._before_stop = before_stop
-        # SimpleQueue is the only queue that is safe to use in a signal handler.
-        self._stop_signals: queue.SimpleQueue[int] = queue.SimpleQueue()
-        self._pid = 0
-        self._was_stopped = False
-        # Block signals until the child exists. The threads inherit the mask, so only the main thread handles signals.
-        before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-        try:
-            self._handle_signals()
-            self._group = ProcessGroup(command, environ, before)
-            self._pid = self._group.pid
-            for work in (self._stop, beside):
-                threading.Thread(target=work, daemon=True).start()
-        finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, before)
-
-    def wait(self) -> int:
-        """Wait for COMMAND and return its exit code (128 + N for signal N). As PID 1, also reap orphans."""
-        while True:
-            pid, status = os.waitpid(-1, 0)
-            if pid == self._pid:
-                self._pid = 0
-                self._was_stopped |= os.WIFSIGNALED(status)
-                return exit_code(status)
-
-    def end_descendants(self) -> None:
-        """If COMMAND was stopped by a signal, terminate its remaining children. Call this after `wait`."""
-        if self._was_stopped:
-            self._group.terminate()
-
-    def _handle_signals(self) -> None:
-        """Install the forwarding handlers. Signals that `nohup` ignores stay ignored, also by COMMAND."""
-        for number in signal.valid_signals() - _NOT_FORWARDED:
-            if number in _IGNORED_SIGNALS:
-                signal.signal(number, signal.SIG_IGN)
-            elif number in STOPS or signal.getsignal(number) != signal.SIG_IGN:
-                signal.signal(number, self._on_signal)
-
-    def _on_signal(self, number: int, frame: FrameType | None) -> None:
-        if number in STOPS:
-            self._stop_signals.put(number)
-            return
-        self._send(number)
-        if number == signal.SIGTSTP:  # Ctrl-Z: stop this process too, so that the shell notices.
-            os.kill(os.getpid(), signal.SIGSTOP)
-
-    def _stop(self) -> None:
-        """Forward stop signals in order, calling `before_stop` before the first."""
-        first = self._stop_signals.get()
-        self._before_stop()
-        self._send(first)
-        while True:
-            self._send(self._stop_signals.get())
-
-    def _send(self, number: int) -> None:
-        if self._pid and number in _GROUP_SIGNALS:
-            self._was_stopped |= number in STOPS
-            self._group.send(number)
-        elif self._pid:
-            with suppress(ProcessLookupError):  # COMMAND just exited.
-                os.kill(self._pid, number)
 
 
 # --- Registration, which is repeated if the catalog loses or changes the instance
@@ -653,12 +562,7 @@ def _default_address(client: Client) -> tuple[str | None, str]:
     local = call_with_timeout(_DNS_TIMEOUT_S, partial(address_towards, client.addresses))
     if local is None or not Address(local, 0).is_loopback:
         return local, ""
-    # The request's threads may outlive this call. They inherit the mask, and so leave signals to the main thread.
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-    try:
-        source = call_with_timeout(_SOURCE_TIMEOUT_S, partial(_own_source_address, client))
-    finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+    source = call_with_timeout(_SOURCE_TIMEOUT_S, partial(_own_source_address, client))
     return source or local, local
 
 
@@ -666,18 +570,19 @@ def _run(
     command: tuple[str, ...], environ: dict[str, str], keeper: InstanceReporter | None, drain_s: float
 ) -> int:
     """Run COMMAND, and return its exit code. A job has no `keeper`, because it is not registered."""
+    before_stop = None if keeper is None else partial(keeper.leave, drain_s)
     try:
-        if keeper is None:
-            process = ServiceProcess(command, environ, before_stop=lambda: None, beside=lambda: None)
-        else:
-            process = ServiceProcess(command, environ, partial(keeper.leave, drain_s), keeper.keep)
+        child = Child(command, environ, SERVER, before_stop=before_stop)
     except OSError as error:
         say(f"{command[0]} cannot be run: {error.strerror}")
         return NO_PROGRAM if isinstance(error, FileNotFoundError) else NOT_RUNNABLE
-    code = process.wait()
-    if keeper is not None:
-        keeper.leave()
-    process.end_descendants()
+    with closing(child):
+        if keeper is not None:
+            threading.Thread(target=keeper.keep, daemon=True).start()
+        code = child.wait()
+        if keeper is not None:
+            keeper.leave()
+        child.wait_for_descendants()
     return code
 
 

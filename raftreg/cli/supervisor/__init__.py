@@ -1,1 +1,1 @@
-"""Runs the child processes of commands."""
+"""Runs the child processes of commands. `child` states what they can rely on."""

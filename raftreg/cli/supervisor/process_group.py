@@ -1,12 +1,19 @@
 """Runs a command in its own process group, so that signals also reach its child processes."""
 
+import errno
 import os
 import signal
+import subprocess
+import sys
 import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import Final
+from math import inf
+from pathlib import Path
+from typing import Final, NamedTuple
 
+from raftreg.cli.common.output import warn
+from raftreg.cli.supervisor import watchdog
 from raftreg.clock import SystemClock
 
 GRACE_S: Final = 5.0  # between SIGTERM and SIGKILL
@@ -17,11 +24,35 @@ _PYTHON_IGNORES: Final = (signal.SIGPIPE, signal.SIGXFSZ)
 class ProcessGroup:
     """A child process and its descendants, except those that leave the group. `pid` is also the ID of the group."""
 
-    def __init__(self, command: Sequence[str], environ: Mapping[str, str], mask: Iterable[int] = ()) -> None:
-        """Start the command with the signals in `mask` blocked. Raises OSError if it cannot be started."""
-        self.pid = os.posix_spawnp(
-            command[0], list(command), environ, setpgroup=0, setsigmask=mask, setsigdef=_PYTHON_IGNORES
-        )
+    def __init__(
+        self,
+        command: Sequence[str],
+        environ: Mapping[str, str],
+        mask: Iterable[int] = (),
+        stdin: bytes | None = None,
+    ) -> None:
+        """Start the command with the signals in `mask` blocked. Raises OSError if it cannot be started.
+
+        Without `stdin`, the command shares the standard input of this process.
+        """
+        self._name = command[0]
+        if not self._name:
+            raise FileNotFoundError(errno.ENOENT, "The program's name is empty")
+        pipe = None if stdin is None else _pipe_from(stdin)
+        redirections = [] if pipe is None else [(os.POSIX_SPAWN_DUP2, pipe, 0)]
+        try:
+            self.pid = os.posix_spawnp(
+                self._name,
+                list(command),
+                environ,
+                file_actions=redirections,
+                setpgroup=0,
+                setsigmask=mask,
+                setsigdef=_PYTHON_IGNORES,
+            )
+        finally:
+            if pipe is not None:
+                os.close(pipe)
         self._got_sigterm = False
 
     def send(self, number: int) -> bool:
@@ -33,14 +64,31 @@ class ProcessGroup:
             return False
         return True
 
-    def terminate(self) -> None:
-        """Send SIGTERM, wait for the group to exit, and send SIGKILL to what is left after GRACE_S."""
-        # Many servers skip their graceful shutdown at a second SIGTERM.
+    def is_running(self) -> bool:
+        """Return whether any process is left. Zombies do not count, because a container may never reap them."""
+        if not self.send(0):
+            return False
+        members = _members(self.pid).values()
+        return not members or not all(member.is_zombie for member in members)
+
+    def accepts(self, number: int) -> bool:
+        """Return whether one of the group's topmost processes is known not to ignore the signal."""
+        members = _members(self.pid)
+        topmost = [one for one in members.values() if one.parent not in members and not one.is_zombie]
+        return any(not one.ignores(number) for one in topmost)
+
+    def request_exit(self) -> None:
+        """Send SIGTERM only once, because many servers skip their graceful shutdown at a second one."""
         if not self._got_sigterm:
             self.send(signal.SIGTERM)
         self.send(signal.SIGCONT)
+
+    def terminate(self) -> None:
+        """Send SIGTERM, wait for the group to exit, and send SIGKILL to what is left after GRACE_S."""
+        self.request_exit()
         if not self._exits_within(GRACE_S):
             self.send(signal.SIGKILL)
+            warn(f"Killed the processes of {self._name} that were still running {GRACE_S:g} s after SIGTERM.")
             self._exits_within(1.0)
 
     def _exits_within(self, seconds: float) -> bool:
@@ -52,10 +100,80 @@ class ProcessGroup:
             with suppress(ChildProcessError):
                 while os.waitpid(-self.pid, os.WNOHANG)[0]:
                     pass
-            if not self.send(0):
+            if not self.is_running():
                 return True
             threading.Event().wait(_POLL_S)
         return False
+
+
+class Watchdog:
+    """A process that terminates a group if this process dies. It has its own session, so that it is not killed too."""
+
+    def __init__(self) -> None:
+        script = [sys.executable, "-I", "-S", watchdog.__file__, str(GRACE_S)]
+        self._process = subprocess.Popen(
+            script, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, bufsize=0, start_new_session=True
+        )
+        assert self._process.stdin is not None
+        self._pipe = self._process.stdin
+        os.set_blocking(self._pipe.fileno(), False)
+
+    def guard(self, group: ProcessGroup, left_s: float = inf) -> None:
+        """Set the group. It is also terminated after `left_s` without another call, as during a pause."""
+        # If the watchdog was killed, this process still supervises the group.
+        with suppress(BrokenPipeError, BlockingIOError):
+            os.write(self._pipe.fileno(), f"{group.pid} {left_s:.3f}\n".encode())
+
+    def dismiss(self) -> None:
+        """End the watchdog, and leave the group alone."""
+        self._process.kill()
+        self.close()
+
+    def close(self) -> None:
+        """Wait for the watchdog to exit. Unless it was dismissed, it terminates the group first."""
+        self._pipe.close()
+        self._process.wait()
+
+
+def _pipe_from(content: bytes) -> int:
+    """Return the reading end of a pipe. A thread fills it, because the reader may be slow or never read."""
+    reader, writer = os.pipe()
+
+    def fill() -> None:
+        with suppress(BrokenPipeError), open(writer, "wb") as pipe:
+            pipe.write(content)
+
+    threading.Thread(target=fill, name="input of a child", daemon=True).start()
+    return reader
+
+
+class _Member(NamedTuple):
+    parent: int
+    is_zombie: bool
+    ignored_signals: int  # a bit mask
+
+    def ignores(self, number: int) -> bool:
+        return bool(self.ignored_signals & (1 << (number - 1)))
+
+
+def _members(group: int) -> dict[int, _Member]:
+    """Return a group's processes by PID. The result is empty unless Linux's /proc shows this PID namespace."""
+    if Path("/proc/self").resolve().name != str(os.getpid()):
+        return {}
+    members = {}
+    for pid in (int(name) for name in os.listdir("/proc") if name.isdigit()):
+        with suppress(OSError):  # The process has just exited.
+            if os.getpgid(pid) == group:
+                lines = Path(f"/proc/{pid}/status").read_bytes().splitlines()
+                status = {name: value.strip() for name, _, value in (line.partition(b":") for line in lines)}
+                members[pid] = _Member(
+                    parent=int(status[b"PPid"]),
+                    # The state is that of the first thread, which may exit before the others.
+                    is_zombie=status[b"State"].startswith(b"Z") and int(status[b"Threads"]) <= 1,
+                    # Sandboxes such as gVisor omit this line.
+                    ignored_signals=int(status.get(b"SigIgn", b"ffffffff"), 16),
+                )
+    return members
 
 
 def exit_code(status: int) -> int:

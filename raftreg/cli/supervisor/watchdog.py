@@ -1,7 +1,7 @@
-"""Terminates the command of a `raftreg lock` process that was killed or suspended and cannot do so itself.
+"""Terminates the child of a command that was killed or suspended and cannot do so itself.
 
 Run as a script, with the grace period as its argument. It imports nothing from raftreg, to stay small. Each line on
-standard input is "GROUP SECONDS": the process group, and how much longer it may run.
+standard input is "GROUP SECONDS": the process group, and how much longer it may run, which can be "inf".
 """
 
 import os
@@ -18,7 +18,7 @@ def watch(grace_s: float) -> None:
     while select.select([0], [], [], left_s)[0] and (lines := os.read(0, 1 << 16)):
         *_, last_group, seconds = lines.split()
         group = int(last_group)
-        left_s = float(seconds)
+        left_s = None if seconds == b"inf" else float(seconds)
     if group:
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(group, signal.SIGTERM)

@@ -3,9 +3,9 @@
 import base64
 import http.client
 import json
+import os
 import queue
 import signal
-import subprocess
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -22,6 +22,9 @@ from raftreg.cli.common.options import http_address
 from raftreg.cli.common.outages import CommandWatchState
 from raftreg.cli.common.transport import Client, CommandFailed, CommandResponse, Forbidden
 from raftreg.cli.kv.lock import LockTaken, SessionLock
+from raftreg.cli.supervisor.child import run_handler
+from raftreg.cli.supervisor.signals import reap_orphans_as_pid_1
+from raftreg.client.process.threads import SIGNAL_CHECK_S
 from raftreg.clock import SystemClock
 from raftreg.errors import ConfigError
 
@@ -277,26 +280,40 @@ def run_at_bursts(messages: Iterator[Message], command: str) -> None:
     Changes that arrive while it runs form the next burst.
     """
     lines: queue.SimpleQueue[bytes] = queue.SimpleQueue()
-    threading.Thread(target=_run_commands, args=(lines, command), daemon=True).start()
-    for event, data in messages:
-        if event == "reset":
-            output.warn(_RESET)
-        payload = _deliverable(event, data)
-        if payload is not None:
-            lines.put(json.dumps(payload).encode() + b"\n")
+    failures: list[Exception] = []
 
+    def read() -> None:
+        try:
+            for event, data in messages:
+                if event == "reset":
+                    output.warn(_RESET)
+                payload = _deliverable(event, data)
+                if payload is not None:
+                    lines.put(json.dumps(payload).encode() + b"\n")
+        except Exception as error:
+            failures.append(error)
 
-def _run_commands(lines: "queue.SimpleQueue[bytes]", command: str) -> None:
-    clock = SystemClock()
-    while True:
-        burst = [lines.get()]
-        end = clock.now() + _BURST_S
-        with suppress(queue.Empty):
-            while (left_s := end - clock.now()) > 0:
-                burst.append(lines.get(timeout=min(_DEBOUNCE_S, left_s)))
-        code = _run_until_started(command, b"".join(burst))
-        if code:
+    # The stream is read in the background, because only the main thread can supervise the command.
+    reader = threading.Thread(target=read, name="events", daemon=True)
+    reader.start()
+    while reader.is_alive() or not lines.empty():
+        burst = _next_burst(lines)
+        if burst and (code := _run_until_started(command, burst)):
             output.warn(f"the command exited with code {code}")
+    if failures:
+        raise failures[0]
+
+
+def _next_burst(lines: "queue.SimpleQueue[bytes]") -> bytes:
+    """Return the lines of one burst, or nothing if none begins soon."""
+    clock = SystemClock()
+    burst = []
+    with suppress(queue.Empty):
+        burst.append(lines.get(timeout=SIGNAL_CHECK_S))
+        end = clock.now() + _BURST_S
+        while (left_s := end - clock.now()) > 0:
+            burst.append(lines.get(timeout=min(_DEBOUNCE_S, left_s)))
+    return b"".join(burst)
 
 
 def _run_until_started(command: str, changes: bytes) -> int:
@@ -304,7 +321,7 @@ def _run_until_started(command: str, changes: bytes) -> int:
     state = CommandWatchState("program that --exec notifies")
     while True:
         try:
-            code = subprocess.run(command, shell=True, input=changes, check=False).returncode
+            code = run_handler(["/bin/sh", "-c", command], os.environ, changes)
         except OSError as error:
             state.fail(f"The command cannot be started: {error.strerror}")
             threading.Event().wait(_PAUSE_MAX_S)
@@ -334,7 +351,12 @@ _OMITTED_FIELDS: Final = frozenset(
 )
 @click.option("--node", "nodes", multiple=True, metavar="NAME", help="Only changes on this node.")
 @click.option("--under", multiple=True, metavar="PREFIX", help="Only keys with this prefix.")
-@click.option("--json", "is_json", is_flag=True, help="Print one JSON object per write, with its index.")
+@click.option(
+    "--json",
+    "is_json",
+    is_flag=True,
+    help='Print one JSON object per write, with its index. "Reset": true means that changes are missing.',
+)
 @click.option(
     "--post",
     "url",
@@ -382,6 +404,7 @@ def events(
     client = client_for(http_addr)
     from raftreg.cli.watches.following import event_messages, library_requests
 
+    reap_orphans_as_pid_1()
     with library_requests(client) as requests, suppress(KeyboardInterrupt):
         follow = partial(event_messages, requests, filters)
         if url is not None and name is not None:
@@ -399,6 +422,9 @@ def _print_all(messages: Iterator[Message], *, is_json: bool) -> None:
     for event, data in messages:
         if event == "reset":
             output.warn(_RESET)
+            if is_json:
+                # Readers that do not know `Reset` expect the fields of a write in every line.
+                click.echo(json.dumps({"Time": None, **data, "Changes": [], "Reset": True}))
         elif event == "change" and is_json:
             click.echo(json.dumps(data))
         elif event == "change":

@@ -2,7 +2,6 @@
 
 import json
 import os
-import subprocess
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
@@ -13,6 +12,8 @@ from raftreg.cli.common import output
 from raftreg.cli.common.environment import client_for
 from raftreg.cli.common.options import always_json, datacenter, http_address
 from raftreg.cli.common.transport import CommandFailed
+from raftreg.cli.supervisor.child import run_handler
+from raftreg.cli.supervisor.signals import reap_orphans_as_pid_1
 from raftreg.client.failover import RegistryRequest
 from raftreg.errors import ConfigError
 
@@ -84,6 +85,7 @@ def watch(
         "peek": instance is not None,
     }
     request = RegistryRequest("GET", path, parameters, accept=(200, 404))
+    reap_orphans_as_pid_1()
     with suppress(KeyboardInterrupt):
         # A wrong address, token or name ends the command here. Later failures are retried.
         first = client.call("GET", path, parameters, accept=request.accept)
@@ -113,6 +115,6 @@ def _deliver(command: Sequence[str], index: int, text: str) -> int:
         return 0
     environ = os.environ | {"CONSUL_INDEX": str(index)}
     try:
-        return subprocess.run(command, input=text.encode() + b"\n", env=environ, check=False).returncode
+        return run_handler(command, environ, text.encode() + b"\n")
     except OSError as error:
         raise CommandFailed(f"{command[0]} cannot be run: {error.strerror}") from None

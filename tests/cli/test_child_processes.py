@@ -1,0 +1,230 @@
+"""`run`, `lock`, `watch` and `events` treat their child process alike. Each test runs for each row of COMMANDS."""
+
+import os
+import pty
+import signal
+import subprocess
+import sys
+import uuid
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from raftreg.cli.supervisor.process_group import ProcessGroup
+from tests.e2e.cluster import request, wait_until
+from tests.processes import children, is_running, started_child
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="processes are read from /proc")
+
+
+class Row(NamedTuple):
+    """A command line and its exit codes. With None, the command reports the child's code and goes on."""
+
+    words: str
+    success: int | None
+    failure: int | None
+    missing: int | None
+    sigterm: int
+    ctrl_c: int
+
+
+_RUN = "run --service NAME --port 1 --check none --drain 0s --"
+COMMANDS = {
+    "run": Row(_RUN, success=0, failure=7, missing=127, sigterm=143, ctrl_c=130),
+    "lock": Row("lock NAME --", success=0, failure=7, missing=1, sigterm=143, ctrl_c=130),
+    "watch": Row("watch key NAME --", success=None, failure=None, missing=1, sigterm=-15, ctrl_c=0),
+    "events": Row(
+        "events --since 1 --under NAME --exec",
+        success=None,
+        failure=None,
+        missing=None,
+        sigterm=-15,
+        ctrl_c=0,
+    ),
+}
+SLEEP = "echo $$ >pid; exec sleep 60"
+AT_TERMINAL = ("setsid", "--ctty", "env", "--default-signal=INT")
+AS_PID_1 = ("unshare", "--map-root-user", "--pid", "--fork", "--kill-child")
+# Its shutdown lasts until the file `finish` exists. A second signal would kill it.
+SERVER = """
+import os, pathlib, signal, time
+stops = {signal.SIGTERM, signal.SIGINT}
+signal.pthread_sigmask(signal.SIG_BLOCK, stops)
+pathlib.Path("pid").write_text(str(os.getpid()))
+signal.sigwait(stops)
+signal.pthread_sigmask(signal.SIG_UNBLOCK, stops)
+while not os.path.exists("finish"):
+    time.sleep(0.02)
+pathlib.Path("finished").touch()
+"""
+
+
+class Command:
+    """One row's command, with a shell script as its child."""
+
+    def __init__(self, row, node, folder):
+        self.row = row
+        self.name = uuid.uuid4().hex
+        self.process = None
+        self._node = node
+        self._folder = folder
+        self._keyboard, self._terminal = pty.openpty()
+
+    def start(self, script, before=("setsid",), value=b"1"):
+        if script is not None:
+            (self._folder / "child").write_text(f"#!/bin/sh\n{script}\n")
+            (self._folder / "child").chmod(0o700)
+        request(self._node.port, "PUT", f"/v1/kv/{self.name}", value)
+        words = self.row.words.replace("NAME", self.name).split()
+        environ = {"RAFTREG_HTTP_ADDR": self._node.address, "PYTHONPATH": os.pathsep.join(sys.path)}
+        with (self._folder / "log").open("wb") as log:
+            self.process = subprocess.Popen(
+                [*before, sys.executable, "-m", "raftreg", *words, "./child"],
+                stdin=self._terminal,
+                stderr=log,
+                cwd=self._folder,
+                env=os.environ | environ,
+            )
+
+    def type(self, keys):
+        os.write(self._keyboard, keys)
+
+    def log(self):
+        return (self._folder / "log").read_text()
+
+    def outcome(self):
+        """Wait until the command has exited or has reported a failed child. Return its exit code, or None."""
+        wait_until("the outcome", lambda: self.process.poll() is not None or "exited with code" in self.log())
+        return self.process.poll()
+
+    def close(self):
+        if self.process is not None:
+            self.process.kill()
+            self.process.wait()
+        os.close(self._keyboard)
+        os.close(self._terminal)
+
+
+@pytest.fixture(params=COMMANDS)
+def command(request, node, tmp_path):
+    running = Command(COMMANDS[request.param], node, tmp_path)
+    yield running
+    running.close()
+
+
+def _has_pid_namespaces():
+    return sys.platform == "linux" and not subprocess.run([*AS_PID_1, "true"], check=False).returncode
+
+
+needs_pid_1 = pytest.mark.skipif(not _has_pid_namespaces(), reason="PID namespaces are not permitted")
+
+
+def test_normal_exit_leaves_a_daemon_running(command, tmp_path):
+    command.start("sleep 60 & echo $! >pid")
+    daemon = started_child(tmp_path)
+    try:
+        if command.row.success is None:
+            pid = command.process.pid
+            below = Path(f"/proc/{pid}/task/{pid}/children")
+            wait_until("the end of the child and its watchdog", lambda: not below.read_text())
+            command.process.terminate()
+            assert command.row.sigterm == command.outcome()
+        else:
+            assert command.row.success == command.outcome()
+        assert is_running(daemon)
+    finally:
+        with suppress(ProcessLookupError):
+            os.kill(daemon, signal.SIGKILL)
+
+
+def test_failure(command):
+    command.start("exit 7")
+    assert command.row.failure == command.outcome()
+
+
+def test_missing_program(command):
+    command.start(None)
+    assert command.row.missing == command.outcome()
+    assert "./child" in command.log()
+
+
+def test_sigterm_ends_a_child_that_is_paused_and_has_not_read_its_input(command, tmp_path):
+    command.start(SLEEP, value=bytes(200_000))  # more than a pipe holds
+    child = started_child(tmp_path)
+    os.kill(child, signal.SIGSTOP)
+    command.process.terminate()
+    assert command.row.sigterm == command.outcome()
+    assert not is_running(child)
+
+
+def test_ctrl_c_also_ends_the_background_jobs_of_a_script(command, tmp_path):
+    command.start(f"sh -c '{SLEEP}' & wait", AT_TERMINAL)
+    child = started_child(tmp_path)
+    command.type(b"\x03")
+    assert command.row.ctrl_c == command.outcome()
+    assert not is_running(child)
+
+
+def test_ctrl_c_after_the_child_has_read_the_terminal(command, tmp_path):
+    command.start(f"head -n 1 /dev/tty >typed; {SLEEP}", AT_TERMINAL)
+    command.type(b"hello\n")
+    started_child(tmp_path)
+    assert "hello\n" == (tmp_path / "typed").read_text()
+    command.type(b"\x03")
+    assert command.row.ctrl_c == command.outcome()
+
+
+def test_sigkill(command, tmp_path):
+    command.start(f"sleep 0.2; sh -c '{SLEEP}'; true")
+    child = started_child(tmp_path)
+    os.killpg(command.process.pid, signal.SIGKILL)
+    assert wait_until("the end of the child", lambda: not is_running(child), 20)
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_shutdown_behind_a_start_script_is_awaited(command, tmp_path, number):
+    (tmp_path / "server.py").write_text(SERVER)
+    command.start(f"{sys.executable} -S server.py; true", AT_TERMINAL)
+    started_child(tmp_path)
+    command.process.send_signal(number)
+    with pytest.raises(subprocess.TimeoutExpired):
+        command.process.wait(0.4)
+    (tmp_path / "finish").touch()
+    assert (command.row.sigterm if number == signal.SIGTERM else command.row.ctrl_c) == command.outcome()
+    assert (tmp_path / "finished").exists()
+
+
+@needs_pid_1
+def test_pid_1_reaps_orphans_and_exits_at_sigterm(command, tmp_path):
+    """A handler has finished by the time that its orphan exits."""
+    is_handler = command.row.success is None
+    command.start(f"(sleep 0.3 &); {'echo $$ >pid' if is_handler else SLEEP}", AS_PID_1)
+    started_child(tmp_path)
+    (pid_1,) = children(command.process.pid)
+    wait_until("the orphan is reaped", lambda: len(children(pid_1)) == (0 if is_handler else 1), 20)
+    os.kill(pid_1, signal.SIGTERM)
+    assert 128 + signal.SIGTERM == command.outcome()
+
+
+@needs_pid_1
+@pytest.mark.parametrize("command", ["lock"], indirect=True)
+def test_standby_as_pid_1_exits_at_sigterm(command, node):
+    def has_session():
+        return command.name in request(node.port, "GET", "/v1/session/list").text
+
+    holder = request(node.port, "PUT", "/v1/session/create").json()["ID"]
+    request(node.port, "PUT", f"/v1/kv/{command.name}/.lock?acquire={holder}")
+    command.start("true", AS_PID_1)
+    wait_until("the standby", has_session)
+    (pid_1,) = children(command.process.pid)
+    os.kill(pid_1, signal.SIGTERM)
+    assert 128 + signal.SIGTERM == command.outcome()
+
+
+def test_a_zombie_that_nobody_reaps_does_not_prolong_a_shutdown():
+    group = ProcessGroup(["true"], os.environ)
+    wait_until("the zombie", lambda: not is_running(group.pid))
+    assert not group.is_running()
+    os.waitpid(group.pid, 0)
