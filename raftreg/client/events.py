@@ -13,7 +13,6 @@ import aiohttp
 from raftreg.client.core.blocking_queries import (
     OUTAGE_S,
     REJECTION_GRACE_S,
-    barrier_request,
     hidden_error,
     leave_node_after,
     missing_permissions,
@@ -22,7 +21,7 @@ from raftreg.client.core.transport import Requests
 from raftreg.client.errors import TooOld, Unavailable
 from raftreg.client.failover import KnownNode, NodeFailure, RegistryRequest, Reply, Try
 from raftreg.client.records import plain_text
-from raftreg.client.supervision import WatchState
+from raftreg.client.supervision import WatchState, barrier_request
 from raftreg.errors import ConfigError, Denied, Refused
 
 log = logging.getLogger("raftreg.client")

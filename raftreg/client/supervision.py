@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftreg.client.errors import Unavailable, Unknown
-from raftreg.client.failover import Reply
+from raftreg.client.failover import RegistryRequest, Reply
 from raftreg.clock import Clock
 from raftreg.errors import Denied, RaftregError
 from raftreg.runtime.redaction import redact
@@ -151,6 +151,11 @@ def describe_failure(cause: Exception | str) -> str:
 def _printable(text: str) -> str:
     """Escape control characters, which keys and other servers' responses may contain."""
     return "".join(one if one.isprintable() else repr(one)[1:-1] for one in text)
+
+
+def barrier_request() -> RegistryRequest:
+    """Return a linearizable read that needs no permission. It succeeds only at a node that is up to date."""
+    return RegistryRequest("GET", "/v1/session/info/00000000-0000-0000-0000-000000000000")
 
 
 class ClusterTracker:

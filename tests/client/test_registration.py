@@ -115,7 +115,7 @@ async def test_a_restore_just_after_a_late_registration_is_noticed(monkeypatch):
         pauses.put_nowait(resumed)
         await resumed.wait()
 
-    monkeypatch.setattr(registration, "_RESTORE_CHECK_S", 0.0)
+    monkeypatch.setattr("raftreg.client.serving.restores._CHECK_S", 0.0)
     monkeypatch.setattr(registration.RegisteredProgram, "_pause", pause)
     with Registrar() as node, socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))

@@ -88,7 +88,7 @@ def test_restored_backup_is_an_ordinary_change(caplog):
 
 
 def test_registration_replaces_the_restored_record_of_an_earlier_run(monkeypatch):
-    monkeypatch.setattr("raftreg.client.serving.registration._RESTORE_CHECK_S", 0.0)
+    monkeypatch.setattr("raftreg.client.serving.restores._CHECK_S", 0.0)
     with (
         Registrar() as node,
         Client(node.address) as registry,

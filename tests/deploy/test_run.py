@@ -6,6 +6,7 @@ import socket
 import sys
 import time
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 
@@ -139,7 +140,8 @@ def test_instance_missing_from_the_registry_is_registered_again(tmp_path, nodes)
         ({"meta": {"version": "2"}}, False),
     ],
 )
-def test_restored_record_of_an_earlier_run_is_replaced(capsys, change, is_sidecar):
+def test_restored_record_of_an_earlier_run_is_replaced(capsys, monkeypatch, change, is_sidecar):
+    monkeypatch.setattr("raftreg.client.serving.restores._CHECK_S", 0.0)
     earlier = Instance("web", "web-1", "192.0.2.7", 80, ("b", "a", "a"), sidecar_port=21000)
     passing = LocalProbeResult("passing", "")
     with DevNode() as node:
@@ -158,14 +160,27 @@ def test_restored_record_of_an_earlier_run_is_replaced(capsys, change, is_sideca
     assert 1 == capsys.readouterr().err.count(" again, because")
 
 
-def test_tags_that_another_program_may_override_are_kept():
+def test_an_ordinary_report_reads_nothing(monkeypatch):
+    monkeypatch.setattr("raftreg.client.serving.restores._CHECK_S", 3600.0)
+    passing = LocalProbeResult("passing", "")
+    with DevNode() as node:
+        client = Client(parse_node(node.address))
+        registration = Registration(client, Instance("web", "web-1", "192.0.2.7", 80))
+        registration.report(passing)
+        with patch.object(client, "call", wraps=client.call) as call:
+            registration.report(passing)
+    assert {"PUT"} == {one.args[0] for one in call.call_args_list}
+
+
+def test_tags_that_an_operator_has_changed_are_kept(monkeypatch):
+    monkeypatch.setattr("raftreg.client.serving.restores._CHECK_S", 0.0)
     instance = Instance("web", "web-1", "192.0.2.7", 80, ("a",))
     passing = LocalProbeResult("passing", "")
     with DevNode() as node:
         client = Client(parse_node(node.address))
         registration = Registration(client, instance)
         registration.report(passing)
-        overridden = {"Tags": ["primary"], "EnableTagOverride": True}
+        overridden = {"Tags": ["primary"]}
         client.put("/v1/agent/service/register", instance.definition("passing") | overridden)
         registration.report(passing)
         assert ["primary"] == client.get("/v1/agent/service/web-1").json()["Tags"]

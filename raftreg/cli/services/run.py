@@ -28,7 +28,10 @@ from raftreg.cli.mesh.sidecar import Sidecar, SidecarOptions, running_sidecar
 from raftreg.cli.services.instances import host_problem
 from raftreg.cli.supervisor.child import Child
 from raftreg.cli.supervisor.signals import SERVER
+from raftreg.client.failover import Reply
 from raftreg.client.serving.host_address import SOURCE_HEADER, SOURCE_PATH, choose_address
+from raftreg.client.serving.restores import RestoreDetector
+from raftreg.client.supervision import barrier_request
 from raftreg.clock import SystemClock
 from raftreg.errors import ConfigError, RaftregError
 from raftreg.formats.addresses import LOOPBACK, Address, address_towards, is_here, likely_address
@@ -160,7 +163,7 @@ def prober(check: str, address: Address) -> Callable[[], LocalProbeResult]:
     return probe
 
 
-# --- Registration, which is repeated if the catalog loses or changes the instance
+# --- Registration, which is repeated if the catalog loses the instance or is restored
 
 _MISSING: Final = "it was missing from the catalog"
 
@@ -176,6 +179,7 @@ class Registration:
         self._is_registered = False  # confirmed by a response
         self._maybe_registered = False  # also true if the outcome of a registration is unknown
         self._state = CommandWatchState(f"registration of {instance.id}")
+        self._restores = RestoreDetector(SystemClock())
 
     def report(self, seen: LocalProbeResult) -> bool:
         """Report a probe result, registering the instance if its port responds. Return whether it is registered."""
@@ -230,6 +234,9 @@ class Registration:
         self._is_registered = False
         if not seen.answers:
             return
+        # Later checks compare with this one. It comes first, so that they miss no restore after the registration.
+        self._restores.begin_check()
+        self._was_restored()
         self._maybe_registered = True
         self._client.put("/v1/agent/service/register", instance.definition(seen.status))
         self._is_registered = True
@@ -243,28 +250,22 @@ class Registration:
         )
 
     def _catalog_problem(self) -> str:
-        """Return how the catalog differs from the instance and its sidecar, or "".
-
-        A restored backup can hold the records of an earlier run. Their checks have the same IDs, so renewals would
-        keep them passing, even with a port on which nothing listens any more.
-        """
-        one = self.instance
-        fields = {"Address": one.address, "Port": one.port, "Tags": list(one.tags), "Meta": one.meta}
-        expected: dict[str, Mapping[str, object]] = {one.id: fields}
-        if one.sidecar_port:
-            expected[f"{one.id}{SIDECAR_ENDING}"] = {"Port": one.sidecar_port}
-        for service_id, values in expected.items():
-            response = self._client.call("GET", f"/v1/agent/service/{service_id}", accept=(200, 404))
-            if response.status == 404:
+        """Return why the instance must be registered again although its checks exist, or ""."""
+        if not self._restores.begin_check():
+            return ""
+        if self._was_restored():
+            return "the registry was restored or replaced"
+        if self.instance.sidecar_port:
+            # The sidecar has no check to renew, so only a read notices its loss.
+            path = f"/v1/agent/service/{self.instance.id}{SIDECAR_ENDING}"
+            if self._client.call("GET", path, accept=(200, 404)).status == 404:
                 return _MISSING
-            record = response.table()
-            for name, value in values.items():
-                if name == "Tags" and record.get("EnableTagOverride"):
-                    continue  # Another program manages the tags.
-                # Tags and Meta may be null or empty.
-                if (record.get(name) or None) != (value or None):
-                    return f"the catalog had another value for {name} of {service_id}"
         return ""
+
+    def _was_restored(self) -> bool:
+        response = self._client.call("GET", barrier_request().path, warns=False)
+        reply = Reply(response.status, response.headers, response.body, str(self._client.address))
+        return self._restores.was_restored(reply)
 
     def _renew(self, check_id: str, status: Status, output: str) -> bool:
         path = f"/v1/agent/check/update/{check_id}"

@@ -73,11 +73,6 @@ async def _next_response(requests: Requests, request: RegistryRequest, index: in
     return reply or await requests.send(request, OUTAGE_S)
 
 
-def barrier_request() -> RegistryRequest:
-    """Return a linearizable read that needs no permission. It succeeds only at a node that is up to date."""
-    return RegistryRequest("GET", "/v1/session/info/00000000-0000-0000-0000-000000000000")
-
-
 def may_be_filtered(requests: Requests, reply: Reply) -> bool:
     """Return whether ACLs may have removed rows. Nodes do not reveal that to the anonymous token."""
     return reply.is_filtered or (reply.has_acls and not requests.has_token)

@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import Any, Final, Protocol, Self
 
 import raftreg.client.process.ports as ports
-from raftreg.client.core.blocking_queries import REJECTION_GRACE_S, barrier_request, missing_permissions
+from raftreg.client.core.blocking_queries import REJECTION_GRACE_S, missing_permissions
 from raftreg.client.core.transport import Requests
 from raftreg.client.core.watch import run_blocking
 from raftreg.client.errors import Unavailable, Unknown
@@ -26,7 +26,8 @@ from raftreg.client.records import plain_text
 from raftreg.client.services.discovery import Lookups
 from raftreg.client.serving.host_address import SOURCE_HEADER, SOURCE_PATH, AddressChoice, choose_address
 from raftreg.client.serving.readiness import Readiness, ReadyFunction
-from raftreg.client.supervision import ClusterTracker, WatchState
+from raftreg.client.serving.restores import RestoreDetector
+from raftreg.client.supervision import WatchState, barrier_request
 from raftreg.errors import Denied, RaftregError, Refused
 from raftreg.formats.addresses import Address, address_towards, is_here
 
@@ -43,10 +44,6 @@ _DEREGISTER_S: Final = 2.0  # timeout for deregistration; after that the TTL exp
 _REPLACEMENT_WAIT_S: Final = 0.25
 _STARTUP_TTL_S: Final = 30.0  # TTL while a replacement worker loads; the server queues connections meanwhile
 _DEREGISTER_AFTER: Final = "1m"  # An instance without heartbeats is removed after this time.
-_RESTORE_CHECK_S: Final = 15.0  # the least time between two checks for a restore
-# Half of `raftreg.state.restore.RESERVE`, by which a restore raises all indexes.
-# Mistaking a busy cluster for a restored one only repeats the registration.
-_RESTORE_JUMP: Final = 500_000
 _LOOPBACK: Final = "127.0.0.1"
 _WILDCARD_ADDRESSES: Final = ("0.0.0.0", "::", "[::]")
 _WEIGHT_MAX: Final = 65535
@@ -133,32 +130,6 @@ class WorkerGroup(Protocol):
         """Allow new workers to join."""
 
 
-class _RestoreDetector:
-    """Notices that a backup was restored, whose record of the instance may come from an earlier run of the program.
-
-    Heartbeats would keep that record passing. Comparing it with this program's would not do, because the workers of a
-    server may register one instance with different metadata, and would keep replacing each other's.
-    """
-
-    def __init__(self, requests: Requests, timeout_s: float) -> None:
-        self._requests = requests
-        self._timeout_s = timeout_s
-        self._cluster = ClusterTracker()
-        self._index: int | None = None
-        self._checked_at = -math.inf
-
-    async def was_restored(self) -> bool:
-        """Return whether the cluster's data was exchanged since the previous check."""
-        now = self._requests.clock.now()
-        if now - self._checked_at < _RESTORE_CHECK_S:
-            return False
-        self._checked_at = now  # Set first, so that a node that sheds reads does not get more of them.
-        reply = await self._requests.send(barrier_request(), self._timeout_s)
-        has_jumped = self._index is not None and reply.index - self._index > _RESTORE_JUMP
-        self._index = reply.index
-        return self._cluster.is_replaced(reply) or has_jumped
-
-
 class RegisteredProgram:
     """A service registration that lasts for the duration of an `async with` block."""
 
@@ -179,7 +150,7 @@ class RegisteredProgram:
         self._interval_s = float(what.ttl) / _BEATS_PER_TTL
         self._readiness = Readiness(what.service, what.ready, self._interval_s)
         self._state = WatchState(f"registration of {what.service}", requests.clock)
-        self._restores = _RestoreDetector(requests, min(timeout_s, self._interval_s))
+        self._restores = RestoreDetector(requests.clock)
         self._finished = asyncio.Event()
         self._heartbeat_task: asyncio.Task[None] | None = None
         self._server_watch: asyncio.Task[None] | None = None
@@ -341,7 +312,7 @@ class RegisteredProgram:
             started.set_result(None)
             if self.registered:
                 with contextlib.suppress(RaftregError):  # The heartbeats report a failure.
-                    await self._restores.was_restored()  # records what later checks compare with
+                    await self._was_restored()  # records what later checks compare with
                 await self._pause()
             while not self._finished.is_set():
                 try:
@@ -381,10 +352,16 @@ class RegisteredProgram:
         if not self.registered:
             await self._wait_and_register()
         # This also follows a first registration at once, to record what later checks compare with.
-        if self.registered and await self._restores.was_restored():
+        if self.registered and await self._was_restored():
             log.debug("The registry was restored or replaced, so %s is registered again.", self.id)
             self.registered = False
             await self._wait_and_register()
+
+    async def _was_restored(self) -> bool:
+        if not self._restores.begin_check():
+            return False
+        reply = await self._requests.send(barrier_request(), min(self._timeout_s, self._interval_s))
+        return self._restores.was_restored(reply)
 
     async def _wait_and_register(self) -> None:
         await self._find_address()
