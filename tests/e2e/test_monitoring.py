@@ -41,10 +41,12 @@ def test_each_panel_has_a_description_and_a_unit() -> None:
     assert all(panel["description"] and panel["fieldConfig"]["defaults"]["unit"] for panel in PANELS)
 
 
-def test_every_referenced_metric_exists(stopped_cluster: Cluster) -> None:
+def test_every_referenced_metric_exists(stopped_cluster: Cluster, tmp_path: Path) -> None:
+    key = str(tmp_path / "key")
+    assert 0 == CliRunner().invoke(raftreg, ["keygen", key]).exit_code
     link = f"dc2=127.0.0.1:{free_ports(1)[0]}"
     for node in stopped_cluster.nodes.values():
-        node.arguments += ["--datacenters", link]
+        node.arguments += ["--datacenters", link, "--cluster-key-file", key, "--https", "127.0.0.1:0"]
     stopped_cluster.start()
     told = stopped_cluster.leader().get("/metrics").text
     named = set(re.findall(r"(?:raftreg|process)_\w+", (FOLDER / "alerts.yml").read_text("utf-8")))
