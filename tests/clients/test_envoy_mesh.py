@@ -12,6 +12,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from functools import partial
+from pathlib import Path
 
 import grpc
 import pytest
@@ -24,6 +25,7 @@ from tests.clients.test_grpc_clients import Backend
 from tests.clients.test_traefik import routed, running_traefik
 from tests.e2e.cluster import Cluster, free_ports, request, wait_until
 from tests.failures import safety_check
+from tests.processes import children
 
 pytestmark = [needs("envoy"), pytest.mark.timeout(300)]
 
@@ -335,9 +337,10 @@ def _run_mesh(mesh, service, port):
     return running(command, mesh.folder / f"run-{port}.log", environ)
 
 
-def _children(pid):
-    with open(f"/proc/{pid}/task/{pid}/children") as file:
-        return [int(child) for child in file.read().split()]
+def _envoys(pid):
+    return [
+        child for child in children(pid) if b"--config-yaml" in Path(f"/proc/{child}/cmdline").read_bytes()
+    ]
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
@@ -350,7 +353,7 @@ def test_run_starts_envoy_restarts_it_and_stops_it(mesh, web):
             "a response", lambda: (found := web.get("cart"))[0] == 200 and found, 60
         )
         assert expected == web.get("cart")
-        envoy = _children(process.pid)[0]
+        envoy = _envoys(process.pid)[0]
         # A killed Envoy may be replaced before the next report, so it hangs first.
         os.kill(envoy, signal.SIGSTOP)
         wait_until("a failing check", lambda: not mesh.get("/v1/health/service/cart?passing"))

@@ -15,9 +15,10 @@ from raftreg.cli.mesh.sidecar_ports import is_in_use
 from raftreg.formats.addresses import Address
 from tests.clients.installed import ENVOY, needs
 from tests.clients.sidecars import MeshCluster, program, running
-from tests.clients.test_envoy_mesh import _call, _children, _context
+from tests.clients.test_envoy_mesh import _call, _context, _envoys
 from tests.e2e.cluster import Cluster, free_ports, request, wait_until
 from tests.failures import safety_check
+from tests.processes import children, is_running
 
 pytestmark = [needs("envoy"), pytest.mark.timeout(300)]
 
@@ -153,12 +154,20 @@ def test_the_program_is_stopped_if_its_port_is_taken_while_envoy_is_down(mesh):
     with _run(mesh, "robbed", ["--listen", str(port)]) as process, _connection(mesh, "robbed"):
         # While it is paused, `run` cannot restart Envoy.
         process.send_signal(signal.SIGSTOP)
-        os.kill(_children(process.pid)[0], signal.SIGKILL)
+        os.kill(_envoys(process.pid)[0], signal.SIGKILL)
         wait_until("a free port", lambda: not is_in_use(Address("127.0.0.1", port)))
         with socket.create_server(("127.0.0.1", port)):
             process.send_signal(signal.SIGCONT)
             assert 2 == process.wait(60)
     assert "Stopping the program" in (mesh.folder / "robbed.log").read_text()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+def test_envoy_does_not_outlive_a_killed_run(mesh):
+    with _run(mesh, "killed", []) as process, _connection(mesh, "killed"):
+        started = children(process.pid)
+        process.kill()
+        assert wait_until("the end of Envoy and the program", lambda: not any(map(is_running, started)))
 
 
 def test_the_last_response_is_delivered_after_the_program_has_exited(mesh):
@@ -197,9 +206,9 @@ def test_a_stop_before_envoy_is_ready_leaves_no_envoy(mesh):
     with _run(mesh, "late", ["--xds", f"127.0.0.1:{free_ports(1)[0]}"]) as process:
         # Envoy opens many files once it runs.
         wait_until(
-            "Envoy", lambda: any(Path(f"/proc/{pid}/fd/10").exists() for pid in _children(process.pid)), 60
+            "Envoy", lambda: any(Path(f"/proc/{pid}/fd/10").exists() for pid in _envoys(process.pid)), 60
         )
-        envoy = _children(process.pid)[0]
+        envoy = _envoys(process.pid)[0]
     assert (143, False) == (process.returncode, Path(f"/proc/{envoy}").exists())
 
 

@@ -35,8 +35,9 @@ class EnvoyProcess:
         self._admin = admin
         self._lock = threading.Lock()
         self._is_stopped = False
-        self._group = ProcessGroup(self._command, os.environ)
+        # It starts first, because a signal during its start would leave Envoy running.
         self._watchdog = Watchdog()
+        self._group = ProcessGroup(self._command, os.environ)
         self._watchdog.guard(self._group)
 
     def restart(self) -> None:
