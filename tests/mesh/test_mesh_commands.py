@@ -1,6 +1,7 @@
 """`raftreg mesh`, and the warning of `raftreg doctor`."""
 
 import json
+import shlex
 import ssl
 import subprocess
 import sys
@@ -21,6 +22,7 @@ from tests.asynchronous import async_test
 from tests.cli.test_cli import Runner
 from tests.dev_node import DevNode
 from tests.e2e.cluster import wait_until
+from tests.processes import is_running, script_with_child, started_child
 
 FILES = ("cert.pem", "key.pem", "ca.pem")
 
@@ -79,6 +81,15 @@ def test_certs_follows_a_rotation_and_repeats_a_failed_command(cli, tmp_path):
             assert process.poll() is None
         finally:
             process.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+def test_certs_ends_all_programs_of_a_command_that_times_out(monkeypatch, tmp_path):
+    monkeypatch.setattr("raftreg.cli.mesh.group._EXEC_TIMEOUT_S", 2.0)
+    with pytest.raises(CommandFailed, match="timed out"):
+        _Renewal(None, "web", None, shlex.join(script_with_child(tmp_path))).reload()
+    assert not is_running(started_child(tmp_path))
 
 
 def test_certs_reports_an_outage_once_whichever_node_was_tried_last(monkeypatch, capsys):

@@ -4,7 +4,6 @@ import asyncio
 import os
 import re
 import signal
-import subprocess
 import sys
 import threading
 from collections.abc import Callable
@@ -22,6 +21,7 @@ from raftreg.cli.common.environment import client_for
 from raftreg.cli.common.options import DATACENTER, CommandGroup, datacenter, http_address, output, read_bytes
 from raftreg.cli.common.output import progress
 from raftreg.cli.common.transport import NO_LEADER, Client, CommandFailed, Timeouts
+from raftreg.cli.supervisor.child import run_handler
 from raftreg.clock import Clock, SystemClock
 from raftreg.config.parsers import parse_timeout
 from raftreg.consensus.storage.atomic_files import sync_directory
@@ -340,7 +340,7 @@ def _save_periodically(job: _Job, every_s: float) -> None:
 
 def _run(command: str, path: Path) -> None:
     line = command if "$1" in command else f'{command} "$1"'
-    code = subprocess.run(["sh", "-c", line, "sh", path.absolute()], check=False).returncode
+    code = run_handler(["sh", "-c", line, "sh", str(path.absolute())], os.environ)
     if code:
         raise CommandFailed(
             f"saved {path}, but {command} exited with code {code}; no older snapshot was deleted"

@@ -1,6 +1,6 @@
 """`raftreg mesh`: the certificate authority for mutual TLS between services."""
 
-import subprocess
+import os
 import threading
 from contextlib import closing, suppress
 from pathlib import Path
@@ -14,6 +14,7 @@ from raftreg.cli.common.options import http_address, output
 from raftreg.cli.common.outages import CommandWatchState
 from raftreg.cli.common.transport import Client, CommandFailed, Timeouts
 from raftreg.cli.mesh.certificate_directory import CertificateDirectory
+from raftreg.cli.supervisor.child import DeadlinePassed, run_handler
 from raftreg.errors import ConfigError, Refused
 from raftreg.mesh.names import DISABLED, check_name
 
@@ -157,10 +158,10 @@ class _Renewal:
         """Run the command, unless it has succeeded since the last change."""
         if self._command and self._needs_reload:
             try:
-                code = subprocess.run(
-                    ["sh", "-c", self._command], timeout=_EXEC_TIMEOUT_S, check=False
-                ).returncode
-            except (OSError, subprocess.TimeoutExpired) as error:
+                code = run_handler(["sh", "-c", self._command], os.environ, timeout_s=_EXEC_TIMEOUT_S)
+            except DeadlinePassed:
+                raise CommandFailed(f"the command of --exec timed out after {_EXEC_TIMEOUT_S:g} s") from None
+            except OSError as error:
                 raise CommandFailed(f"the command of --exec failed: {error}") from None
             if code:
                 raise CommandFailed(f"the command of --exec failed with exit code {code}")

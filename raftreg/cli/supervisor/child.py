@@ -1,4 +1,4 @@
-"""Supervises the child process of `raftreg run`, `lock`, `watch` and `events`.
+"""Supervises the child process of `raftreg run`, `lock` and `watch`, and of the options `--exec` and `--then`.
 
 - The child has its own process group, so that a stop signal also reaches the programs behind a start script.
 - A shutdown lasts until the whole group has exited. Only a deadline, such as that of a lock, cuts it short.
@@ -201,14 +201,22 @@ def supervise(command: Sequence[str], environ: Mapping[str, str], left_s: Callab
     return None
 
 
-def run_handler(command: Sequence[str], environ: Mapping[str, str], stdin: bytes) -> int:
-    """Run a command in response to a change, and return its exit code. Raises OSError if it cannot be started.
+def run_handler(
+    command: Sequence[str], environ: Mapping[str, str], stdin: bytes | None = None, timeout_s: float = inf
+) -> int:
+    """Run a command in response to a change, and return its exit code.
 
-    A stop signal first ends the command, and then has its usual effect on this process.
+    A stop signal first ends the command, and then has its usual effect on this process. Raises OSError if the command
+    cannot be started, and DeadlinePassed at the timeout.
     """
-    with closing(Child(command, environ, HANDLER, stdin=stdin)) as child:
+    clock = SystemClock()
+    deadline = clock.now() + timeout_s
+    child = Child(command, environ, HANDLER, stdin=stdin, left_s=lambda: deadline - clock.now())
+    try:
         code = child.wait()
         child.wait_for_descendants()
-    if child.stop_signal is not None:
-        signal.raise_signal(child.stop_signal)
-    return code
+        return code
+    finally:
+        child.close()
+        if child.stop_signal is not None:
+            signal.raise_signal(child.stop_signal)
