@@ -1,5 +1,6 @@
 """Registrations from remote hosts, which in Consul would go to a local agent."""
 
+import asyncio
 from dataclasses import replace
 from typing import Any
 
@@ -110,6 +111,18 @@ async def test_localhost_means_the_instances_machine(trio: Trio, *, address: str
     more = {"Name": "more", "ServiceID": "web", "HTTP": "http://localhost/", "Interval": "10s"}
     await trio.put("b", "/v1/agent/check/register", more, client=CLIENT)
     assert f"http://{probed}/" == url_of(trio, "a", "more")
+
+
+@async_test(run)
+async def test_registration_with_a_name_lookup_may_start_outside_a_task(trio: Trio) -> None:
+    """The listener starts handlers that way, and `asyncio.timeout` fails there."""
+    trio.contexts["a"] = replace(trio.contexts["a"], host_resolver=Names())
+    handler = trio.put("a", SERVICE, TUTORIAL | {"Address": "other.example"}, client=CLIENT)
+    awaited = []
+    asyncio.get_running_loop().call_soon(lambda: awaited.append(handler.send(None)))
+    await asyncio.sleep(0)
+    assert [["10.8.8.8"]] == await asyncio.gather(*awaited)
+    handler.close()
 
 
 @async_test(run)
