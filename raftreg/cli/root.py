@@ -93,7 +93,8 @@ def show_error(error: RaftregError) -> int:
 
 def _end(context: click.Context, error: click.UsageError) -> list[str]:
     """Print a one-line usage error and exit with 2. A group without a subcommand shows its help instead."""
-    if isinstance(error, click.exceptions.NoArgsIsHelpError):
+    # By name, because click 8.1 lacks the class. It prints the help without raising an error.
+    if type(error).__name__ == "NoArgsIsHelpError":
         raise error
     # Imported late, because only usage errors need it.
     from raftreg.cli.common.usage_errors import one_line
