@@ -9,6 +9,7 @@ import ssl
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final, NoReturn, Protocol
 
 import aiohttp
@@ -31,6 +32,8 @@ from raftreg.client.failover import (
     set_reset_on_close,
 )
 from raftreg.clock import Clock
+from raftreg.errors import ConfigError
+from raftreg.client.core.node_monitor import NodeMonitor
 from raftreg.formats.addresses import Address, request_target
 from raftreg.runtime.redaction import redact
 from raftreg.tls.client import rejects_client, why_refused
@@ -116,6 +119,7 @@ class Requests(Sender[ProgramAttempt]):
         self._resolved_at: dict[Address, float] = {}
         self._background: set[asyncio.Task[None]] = set()
         self._connect_s = _TLS_CONNECT_S if any(url.startswith("https:") for url in urls) else _CONNECT_S
+        self._monitor = NodeMonitor(self.nodes, clock, self._ping)
         self.urls = tuple(urls)
         self.lock_waiters = LockWaiters()
         self.watches = WatchSupervisor(clock)
@@ -158,7 +162,8 @@ class Requests(Sender[ProgramAttempt]):
             )
 
     def _take_pools(self) -> list[_ConnectionPool]:
-        pools: list[_ConnectionPool | None] = [self._session, self.service_sessions]
+        pools: list[_ConnectionPool | None] = [self._monitor, self._session, self.service_sessions]
+        self._monitor = NodeMonitor(self.nodes, self.clock, self._ping)
         self._session = None
         self.service_sessions = None
         return [pool for pool in pools if pool is not None]
@@ -217,11 +222,13 @@ class Requests(Sender[ProgramAttempt]):
         self, node: KnownNode, request: RegistryRequest, timeout_s: float
     ) -> Reply | NodeFailure:
         """Send a read to one node, without failover. Raises Refused or Denied as `send` does."""
+        self.require_loop()
         self._counts["requests"] += 1
         self._counts["tries"] += 1
         try:
-            async with asyncio.timeout(timeout_s):
-                result = await self._try(node, request, request.headers)
+            async with asyncio.timeout(timeout_s) as limit:
+                with self._monitor.waiting_at(node, partial(_expire, limit)):
+                    result = await self._try(node, request, request.headers)
         except TimeoutError:
             result = NodeFailure("did not respond in time", is_definite=False)
         if isinstance(result, NodeFailure):
@@ -254,7 +261,16 @@ class Requests(Sender[ProgramAttempt]):
                 if failure is not None:
                     raise aiohttp.ClientError(failure.why)
                 self._accepted(reply, asked)  # raises the node's rejection
-            yield response
+            self._monitor.postpone_ping(node)
+            with self._monitor.waiting_at(node, response.close):
+                yield response
+
+    async def _ping(self, node: KnownNode) -> bool:
+        """Return whether the node responds. It neither limits nor sheds requests for this path."""
+        try:
+            return isinstance(await self._exchange(node, RegistryRequest("GET", "/livez"), {}), Reply)
+        except ConfigError:
+            return False  # The watches report unusable credentials.
 
     def _begin(self, node: KnownNode, request: RegistryRequest, headers: Mapping[str, str]) -> ProgramAttempt:
         return asyncio.create_task(self._try(node, request, headers))
@@ -337,6 +353,7 @@ class Requests(Sender[ProgramAttempt]):
             if isinstance(cause, ssl.SSLError) and rejects_client(cause):
                 return NodeFailure(_tls_reason(cause), is_definite=True)
             return NodeFailure(f"broke off: {redact(str(error)) or type(error).__name__}", is_definite=False)
+        self._monitor.postpone_ping(node)
         return find_failure(reply, request) or reply
 
     @staticmethod
@@ -364,6 +381,11 @@ class Requests(Sender[ProgramAttempt]):
 
 def _blocking(request: RegistryRequest, index: int, wait_s: float) -> RegistryRequest:
     return replace(request, parameters={**request.parameters, "index": index, "wait": f"{wait_s:.3f}s"})
+
+
+def _expire(limit: asyncio.Timeout) -> None:
+    if not limit.expired():
+        limit.reschedule(asyncio.get_running_loop().time())
 
 
 def _is_ip_address(host: str) -> bool:
