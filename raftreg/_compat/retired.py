@@ -1,12 +1,14 @@
-"""Definitions that only programs written for release 0.1.0 use, and adapters for its signatures."""
+"""Definitions that only programs written for earlier releases use, and adapters for their signatures."""
 
+import json
 import threading
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from contextlib import closing
-from functools import reduce
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, closing, contextmanager
+from functools import reduce, wraps
 from operator import or_
-from typing import Any, TypeVar
+from typing import Any, Concatenate, ParamSpec, TypeVar
 
+import aiohttp
 from msgspec import field, structs
 
 from raftreg.access import AclResolver
@@ -28,6 +30,19 @@ from raftreg.client.core.transport import Requests
 from raftreg.client.environment import DEFAULT_PORT, THIS_MACHINE
 from raftreg.client.errors import Unavailable
 from raftreg.client.failover import RegistryRequest, Reply
+from raftreg.client.process.blocks import entered_on_loop
+from raftreg.client.records import ServiceInstance, instances_from_rows
+from raftreg.client.services.calls import Choose, ChosenInstance
+from raftreg.client.services.discovery import Lookups
+from raftreg.client.services.http_sessions import (
+    _PLACEHOLDER_HOST,
+    _TIMEOUT,
+    _BalancedSession,
+    _BalancingMiddleware,
+    _Response,
+    _Tried,
+)
+from raftreg.client.sync import Blocking
 from raftreg.clock import Clock
 from raftreg.dns import wire
 from raftreg.dns.plans import AnswerPlan, RecordGroup
@@ -70,6 +85,7 @@ Hosts = tuple[tuple[Node, tuple[Service, ...]], ...]
 Places = set[str]
 HealthRows = tuple[Instance, ...]
 T = TypeVar("T")
+P = ParamSpec("P")
 
 
 def address_from(text: str | None) -> Address:
@@ -332,3 +348,42 @@ def alias_plan(host: str, within: ZoneQuery, ttl: int, follow: Follow) -> Answer
     records += [(extra.owner or b"") + extra.rest for extra in followed.records]
     group = RecordGroup(b"".join(records), len(records))
     return structs.replace(within.found(((group,),)), outside=followed.outside)
+
+
+def entered(
+    function: Callable[Concatenate[Any, P], AbstractAsyncContextManager[T]],
+) -> Callable[Concatenate[Any, P], AbstractContextManager[T]]:
+    """Wrap a method that returns an async context manager as one that returns a synchronous one."""
+
+    @wraps(function)
+    @contextmanager
+    def enter(self: Blocking, /, *arguments: P.args, **named: P.kwargs) -> Iterator[T]:
+        manager = function(self._wrapped(), *arguments, **named)
+        with entered_on_loop(manager) as value:
+            yield value
+
+    return enter
+
+
+def http_session(lookups: Lookups, service: str, choose: Choose) -> aiohttp.ClientSession:
+    """Return a session with its own connections, which the caller must close."""
+
+    async def choose_with_statistics(tried: _Tried) -> ChosenInstance:
+        found = await lookups.find(service, tag=None, max_age=None)
+        return ChosenInstance(await choose(tried), found.healthy, lookups.calls(service))
+
+    middleware = _BalancingMiddleware(service, choose_with_statistics)
+    return _BalancedSession(
+        f"http://{_PLACEHOLDER_HOST}", middlewares=(middleware,), response_class=_Response, timeout=_TIMEOUT
+    )
+
+
+def instances_of(body: bytes) -> tuple[ServiceInstance, ...]:
+    """Parse a /v1/health/service response into instances, sorted by ID.
+
+    Raises Refused for any other body, such as a proxy's error page.
+    """
+    try:
+        return instances_from_rows(json.loads(body))
+    except (KeyError, TypeError, ValueError, AttributeError):
+        raise Refused(502, f"not a valid registry response: {body[:80]!r}") from None

@@ -1,12 +1,9 @@
 """Immutable records for service instances and keys."""
 
-import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, TypeVar, overload
-
-from raftreg.errors import Refused
 
 T = TypeVar("T")
 
@@ -115,17 +112,6 @@ class RolledBack:
     index: int
     keys: tuple[str, ...]
     skipped: tuple[str, ...] = ()
-
-
-def instances_of(body: bytes) -> tuple[ServiceInstance, ...]:
-    """Parse a /v1/health/service response into instances, sorted by ID.
-
-    Raises Refused for any other body, such as a proxy's error page.
-    """
-    try:
-        return instances_from_rows(json.loads(body))
-    except (KeyError, TypeError, ValueError, AttributeError):
-        raise Refused(502, f"not a valid registry response: {body[:80]!r}") from None
 
 
 def instances_from_rows(rows: list[dict[str, Any]]) -> tuple[ServiceInstance, ...]:

@@ -2,7 +2,7 @@
 
 import functools
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
@@ -80,21 +80,6 @@ def called_here(
         return shared_loop_thread().run(function(self._wrapped(), *arguments, **named))
 
     return call
-
-
-def entered(
-    function: Callable[Concatenate[Any, P], AbstractAsyncContextManager[T]],
-) -> Callable[Concatenate[Any, P], AbstractContextManager[T]]:
-    """Wrap a method that returns an async context manager as one that returns a synchronous one."""
-
-    @functools.wraps(function)
-    @contextmanager
-    def enter(self: Blocking, /, *arguments: P.args, **named: P.kwargs) -> Iterator[T]:
-        manager = function(self._wrapped(), *arguments, **named)
-        with entered_on_loop(manager) as value:
-            yield value
-
-    return enter
 
 
 def iterated(

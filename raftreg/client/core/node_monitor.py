@@ -79,7 +79,9 @@ class NodeMonitor:
                     break
                 other_ping = asyncio.create_task(self._ping(other))
                 pings.append(other_ping)
-                await asyncio.wait([own_ping, other_ping], timeout=_LATE_S, return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait(
+                    [own_ping, other_ping], timeout=_LATE_S, return_when=asyncio.FIRST_COMPLETED
+                )
                 if other_ping.done() and other_ping.result():
                     return not own_ping.done()
             return False

@@ -17,6 +17,7 @@ from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
 from raftreg.client.core.lock_waiters import LockWaiters
+from raftreg.client.core.node_monitor import NodeMonitor
 from raftreg.client.core.watch import WatchSupervisor, run_blocking
 from raftreg.client.errors import Unavailable, Unknown
 from raftreg.client.failover import (
@@ -33,7 +34,6 @@ from raftreg.client.failover import (
 )
 from raftreg.clock import Clock
 from raftreg.errors import ConfigError
-from raftreg.client.core.node_monitor import NodeMonitor
 from raftreg.formats.addresses import Address, request_target
 from raftreg.runtime.redaction import redact
 from raftreg.tls.client import rejects_client, why_refused

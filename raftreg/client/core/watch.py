@@ -46,14 +46,8 @@ class WatchSupervisor:
         return WatchState(subject, self._clock, stale_s=STALE_S)
 
     @contextmanager
-    def reporting(self, subject: str) -> Iterator[WatchState]:
-        """Include work that has its own task, such as a heartbeat, in `health` for the duration of the block."""
-        with self.including(WatchState(subject, self._clock)) as state:
-            yield state
-
-    @contextmanager
     def including(self, state: WatchState) -> Iterator[WatchState]:
-        """Like `reporting`, for a state that outlives the block."""
+        """Include work that has its own task, such as a heartbeat, in `health` for the duration of the block."""
         self._states[state] = None
         try:
             yield state
@@ -103,7 +97,7 @@ class WatchSupervisor:
         await self.stop(*self._states)
 
     def restart(self) -> None:
-        """Move the watches to the running event loop, with their data. Work in `reporting` stays behind."""
+        """Move the watches to the running event loop, with their data. Work in `including` stays behind."""
         for task in self._tasks.values():
             self._cancel_task(task)
         self._pid = os.getpid()

@@ -1,4 +1,4 @@
-"""Distributed locks with fencing tokens. `lock_session` explains why two holders never overlap."""
+"""Distributed locks with fencing tokens. `session` explains why two holders never overlap."""
 
 import asyncio
 import copy

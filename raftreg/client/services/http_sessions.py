@@ -22,7 +22,7 @@ from raftreg.client.errors import NoInstance
 from raftreg.client.identity import MeshIdentity
 from raftreg.client.process.loop_thread import is_on_shared_loop
 from raftreg.client.records import ServiceInstance
-from raftreg.client.services.calls import Balancer, Choose, ChosenInstance, mutual_tls_context
+from raftreg.client.services.calls import Balancer, ChosenInstance, mutual_tls_context
 from raftreg.client.services.discovery import Lookups
 from raftreg.client.services.load_balancing import least_latency, random, round_robin, weighted
 from raftreg.client.services.retries import SAFE_METHODS, AttemptFailure, HttpAttempts
@@ -466,16 +466,3 @@ async def _choose(lookups: Lookups, balancer: Balancer, tried: _Tried) -> Chosen
 
 class NoInstanceToConnect(NoInstance, aiohttp.ClientConnectionError):
     """A `NoInstance` that handlers of aiohttp's connection errors catch too."""
-
-
-def http_session(lookups: Lookups, service: str, choose: Choose) -> aiohttp.ClientSession:
-    """Return a session with its own connections, which the caller must close. Earlier releases had this function."""
-
-    async def choose_with_statistics(tried: _Tried) -> ChosenInstance:
-        found = await lookups.find(service, tag=None, max_age=None)
-        return ChosenInstance(await choose(tried), found.healthy, lookups.calls(service))
-
-    middleware = _BalancingMiddleware(service, choose_with_statistics)
-    return _BalancedSession(
-        f"http://{_PLACEHOLDER_HOST}", middlewares=(middleware,), response_class=_Response, timeout=_TIMEOUT
-    )
