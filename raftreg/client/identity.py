@@ -15,6 +15,7 @@ from raftreg.client.records import plain_text
 from raftreg.client.supervision import ClusterReplaced, ClusterTracker, WatchState
 from raftreg.errors import Denied, Refused
 from raftreg.mesh.names import WILDCARD, check_name, dns_name, is_allowed, parse_spiffe_id
+from raftreg.tls.private_files import private_file
 
 _INTENTIONS: Final = "intention list"
 
@@ -93,8 +94,6 @@ class _FollowingContext(ssl.SSLContext):
         return context
 
     def _new_delegate(self, credentials: Credentials, alpn: tuple[str, ...]) -> _Delegate:
-        from raftreg.tls.derived_ca import private_file
-
         context = _FollowingContext(self.protocol)
         context._owner = self
         context.verify_mode = ssl.CERT_REQUIRED

@@ -3,11 +3,8 @@
 Every node with the secret derives the same CA, byte for byte, so the CA is never stored or sent.
 """
 
-import os
 import ssl
-import tempfile
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 
@@ -20,6 +17,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from raftreg.structs import FrozenStruct
+from raftreg.tls.private_files import private_file
 
 NODES = "nodes"  # the CA for mutual TLS between nodes
 CLIENTS = "raftreg clients"  # the CA that HTTPS clients trust
@@ -123,25 +121,6 @@ def load_pair(context: ssl.SSLContext, pair: Pair) -> None:
     """Load the certificate and key into the context, through a temporary file because `ssl` requires one."""
     with private_file(pair.key_pem + pair.certificate_pem) as path:
         context.load_cert_chain(path)
-
-
-@contextmanager
-def private_file(text: str) -> Iterator[str]:
-    """Yield the path of a file that only this user can read. On Linux it is in memory, as /tmp may be read-only."""
-    if hasattr(os, "memfd_create"):
-        file = os.memfd_create("certificate")
-        path = f"/proc/self/fd/{file}"
-        os.fchmod(file, 0o600)
-    else:
-        file, path = tempfile.mkstemp()  # mode 0600
-    try:
-        with open(file, "w", encoding="ascii") as writer:
-            writer.write(text)
-            writer.flush()
-            yield path
-    finally:
-        if not path.startswith("/proc/"):
-            os.unlink(path)
 
 
 def _name(common_name: str) -> x509.Name:

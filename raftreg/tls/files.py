@@ -18,7 +18,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from raftreg.errors import ConfigError
 from raftreg.formats.text_files import decode_text
 from raftreg.structs import FrozenStruct
-from raftreg.tls.derived_ca import Pair, key_usage, pem_of, private_file
+from raftreg.tls.derived_ca import Pair, key_usage, pem_of
+from raftreg.tls.private_files import private_file
 
 _DER: Final = b"\x30"  # the first byte of a certificate or key without PEM around it
 _CERT_HINT: Final = "Create a server certificate with `raftreg tls cert create --server`"

@@ -161,13 +161,14 @@ def test_sync_settings_can_be_watched_until_they_are_closed(node):
 
 def test_client_needs_no_package_but_aiohttp_and_msgspec(node):
     program = f"""
-import dataclasses, sys
+import dataclasses, ssl, sys
 import aiohttp.web, msgspec
 before = set(sys.modules)
 from raftreg.client import *
 from raftreg.client import plugins
 with Client("{node.address}") as registry, registry.lock("imports"):
     registry.lookup("consul")
+    registry.identity("imports").client_context("db").wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO())
     registry.config("imports/", dataclasses.make_dataclass("Settings", [("size", int, 0)]))
 print(*set(sys.modules) - before)
 """
