@@ -146,12 +146,14 @@ def type_name(hint: Any) -> str:
 
 
 def _text(stored: bytes) -> str:
-    """Decode a value, without the byte order mark and the final line break that editors add to a file."""
+    """Decode a value, without the byte order mark that editors add to a file, and the break after a single line."""
     try:
         text = stored.decode("utf-8-sig")
     except UnicodeDecodeError:
         raise ValueError("expected text in UTF-8") from None
-    return text.removesuffix("\n").removesuffix("\r")
+    line = text.removesuffix("\n").removesuffix("\r")
+    # Several lines are a file, such as an SSH key, which may be invalid without its final line break.
+    return text if "\n" in line else line
 
 
 def _convert(value: Any, members: list[Any]) -> Any:
