@@ -7,9 +7,11 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
 
 import aiohttp
 import httpx
+import httpx2
 import requests
 
 from raftreg.client import AsyncClient, Client, plugins
@@ -34,10 +36,10 @@ def _origin(service, identity):
     return f"{'https' if identity else 'http'}://{service}"
 
 
-def _httpx(stack, addresses, service, identity, options):
+def _httpx(module, plugin, stack, addresses, service, identity, options):
     registry = stack.enter_context(Client(addresses))
-    transport = plugins.httpx.ServiceTransport(registry, service, identity=identity, **options)
-    http = httpx.Client(transport=transport, base_url=_origin(service, identity), follow_redirects=True)
+    transport = plugin.ServiceTransport(registry, service, identity=identity, **options)
+    http = module.Client(transport=transport, base_url=_origin(service, identity), follow_redirects=True)
     stack.enter_context(http)
 
     def send(method, path, timeout=PATIENCE_S, headers=None, body=None):
@@ -49,13 +51,13 @@ def _httpx(stack, addresses, service, identity, options):
         with http.stream("GET", path, timeout=PATIENCE_S) as response:
             return next(response.iter_bytes())
 
-    return Caller(send, first_chunk, httpx.ConnectError, httpx.ReadTimeout, httpx.TransportError)
+    return Caller(send, first_chunk, module.ConnectError, module.ReadTimeout, module.TransportError)
 
 
-def _async_httpx(stack, addresses, service, identity, options):
+def _async_httpx(module, plugin, stack, addresses, service, identity, options):
     run, registry = _async_client(stack, addresses)
-    transport = plugins.httpx.AsyncServiceTransport(registry, service, identity=identity, **options)
-    http = httpx.AsyncClient(transport=transport, base_url=_origin(service, identity), follow_redirects=True)
+    transport = plugin.AsyncServiceTransport(registry, service, identity=identity, **options)
+    http = module.AsyncClient(transport=transport, base_url=_origin(service, identity), follow_redirects=True)
     stack.callback(lambda: run(http.aclose()))
 
     def send(method, path, timeout=PATIENCE_S, headers=None, body=None):
@@ -69,7 +71,11 @@ def _async_httpx(stack, addresses, service, identity, options):
             return await anext(response.aiter_bytes())
 
     return Caller(
-        send, lambda path: run(first_chunk(path)), httpx.ConnectError, httpx.ReadTimeout, httpx.TransportError
+        send,
+        lambda path: run(first_chunk(path)),
+        module.ConnectError,
+        module.ReadTimeout,
+        module.TransportError,
     )
 
 
@@ -126,13 +132,23 @@ def _async_body(body):
     return chunks() if isinstance(body, list) else body
 
 
-LIBRARIES = {"httpx": _httpx, "async-httpx": _async_httpx, "requests": _requests, "http": _http}
+LIBRARIES = {
+    "httpx": partial(_httpx, httpx, plugins.httpx),
+    "async-httpx": partial(_async_httpx, httpx, plugins.httpx),
+    "requests": _requests,
+    "http": _http,
+}
+# These share their code with those for httpx, so only the tests of the transports repeat for them.
+ALL_LIBRARIES = LIBRARIES | {
+    "httpx2": partial(_httpx, httpx2, plugins.httpx2),
+    "async-httpx2": partial(_async_httpx, httpx2, plugins.httpx2),
+}
 
 
 @contextmanager
 def calling(library, addresses, service, identity=None, **options):
     with ExitStack() as stack:
-        yield LIBRARIES[library](stack, addresses, service, identity, options)
+        yield ALL_LIBRARIES[library](stack, addresses, service, identity, options)
 
 
 class Service:

@@ -19,14 +19,14 @@ import requests
 from aiohttp import web
 
 from raftreg.client import AsyncClient, Client, consistent_hash, plugins
-from tests.client.callers import LIBRARIES
+from tests.client.callers import ALL_LIBRARIES
 from tests.dev_node import DevNode
 from tests.e2e.cluster import request as request_node
 from tests.mesh.harness import CONFIGURATION
 from tests.mesh.test_identity import MeshServer, set_intentions
 from tests.web_server import WebServer
 
-each_library = pytest.mark.parametrize("library", LIBRARIES)
+each_library = pytest.mark.parametrize("library", ALL_LIBRARIES)
 
 
 def first(instances, calls):

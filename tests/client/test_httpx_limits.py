@@ -28,7 +28,7 @@ async def test_a_hanging_instance_cannot_take_all_connections_of_httpx(service, 
 
 
 async def test_httpx_requests_wait_for_a_slot_outside_the_pool(service, node, monkeypatch):
-    monkeypatch.setattr(plugins.httpx, "_SERVICE_REQUESTS_MAX", 2)
+    monkeypatch.setattr("raftreg.client.plugins.httpx_transports._SERVICE_REQUESTS_MAX", 2)
     service.add(hangs)
     async with AsyncClient(node.address) as registry:
         transport = plugins.httpx.AsyncServiceTransport(registry, service.name)

@@ -1,4 +1,4 @@
-"""Framework integrations. `grpc`, `httpx`, `pydantic_settings` and `requests` need their libraries."""
+"""Framework integrations. `grpc`, `httpx`, `httpx2`, `pydantic_settings` and `requests` need their libraries."""
 
 from importlib import import_module
 from types import ModuleType
@@ -8,9 +8,19 @@ from raftreg.client.plugins import aiohttp, starlette, wsgi
 from raftreg.client.plugins.instance_ids import instance_id
 
 if TYPE_CHECKING:
-    from raftreg.client.plugins import grpc, httpx, pydantic_settings, requests
+    from raftreg.client.plugins import grpc, httpx, httpx2, pydantic_settings, requests
 
-__all__ = ["aiohttp", "grpc", "httpx", "instance_id", "pydantic_settings", "requests", "starlette", "wsgi"]
+__all__ = [
+    "aiohttp",
+    "grpc",
+    "httpx",
+    "httpx2",
+    "instance_id",
+    "pydantic_settings",
+    "requests",
+    "starlette",
+    "wsgi",
+]
 
 
 def __getattr__(name: str) -> ModuleType:

@@ -6,20 +6,21 @@ requests sees only the URL with the service's name, so redirects, cookies and au
 import ssl
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from contextvars import ContextVar
 from typing import Any, Final
 from urllib.parse import urlsplit
 
 import requests
 import urllib3
 from requests.adapters import HTTPAdapter
-from urllib3.connection import HTTPSConnection
+from urllib3.connection import HTTPConnection, HTTPSConnection
 from urllib3.util.ssl_match_hostname import CertificateError
 
 from raftreg.client.identity import MeshIdentity
 from raftreg.client.records import ServiceInstance
 from raftreg.client.services.calls import Balancer, balancers_by_host, mutual_tls_context
 from raftreg.client.services.load_balancing import Picker, round_robin
-from raftreg.client.services.retries import SAFE_METHODS, AttemptFailure, HttpAttempts
+from raftreg.client.services.retries import SAFE_METHODS, AttemptFailure, HttpAttempts, connect_limit_s
 from raftreg.client.sync import Client
 from raftreg.errors import RaftregError
 from raftreg.mesh.names import dns_name
@@ -29,6 +30,9 @@ __all__ = ["ServiceAdapter"]
 # With the default of 10, round robin over 11 instances would never reuse a connection.
 _POOLED_INSTANCES: Final = 100
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
+
+# Passes the limit of the current attempt through requests and urllib3 to `_Connection`.
+_connect_limit_s: ContextVar[float | None] = ContextVar("raftreg: connect limit", default=None)
 
 
 class ServiceAdapter(HTTPAdapter):
@@ -86,6 +90,11 @@ class ServiceAdapter(HTTPAdapter):
                 instance = attempts.begin(chosen)
             except RaftregError as error:
                 raise requests.ConnectionError(str(error), request=request) from error
+            # Any other kind of timeout has the caller's own limit for the connection.
+            is_limited = isinstance(timeout, int | float | None) and attempts.has_alternative
+            _connect_limit_s.set(
+                connect_limit_s(timeout, is_tls=url.scheme == "https") if is_limited else None
+            )
             try:
                 response = pool.send(_InstanceRequest(request, host, instance), stream, timeout, verify, cert)
                 if attempts.retry_after_status(response.status_code):
@@ -125,7 +134,25 @@ class _HandshakeError(ssl.SSLError):
     """A TLS error before any part of the request was sent."""
 
 
-class _TlsConnection(HTTPSConnection):
+class _Connection(HTTPConnection):
+    """Limits only the time to connect. urllib3's own connect timeout also applies while a body is sent."""
+
+    def connect(self) -> None:
+        timeout_s: Any = self.timeout
+        if (limit_s := _connect_limit_s.get()) is not None:
+            self.timeout = min(limit_s, timeout_s or limit_s)
+        try:
+            super().connect()
+        finally:
+            self.timeout = timeout_s
+        self.sock.settimeout(timeout_s)
+
+
+class _ConnectionPool(urllib3.HTTPConnectionPool):
+    ConnectionCls = _Connection
+
+
+class _TlsConnection(_Connection, HTTPSConnection):
     """Tells a failed handshake from a failed response, for which urllib3 raises the same exceptions."""
 
     def connect(self) -> None:
@@ -149,7 +176,7 @@ class _ServicePool(HTTPAdapter):
     def __init__(self, balancer: Balancer, identity: MeshIdentity | None, options: Mapping[str, Any]) -> None:
         super().__init__(**{"pool_connections": _POOLED_INSTANCES, **options, "max_retries": 0})
         self.poolmanager.pool_classes_by_scheme = {
-            "http": urllib3.HTTPConnectionPool,
+            "http": _ConnectionPool,
             "https": _TlsConnectionPool,
         }
         self.balancer = balancer

@@ -25,18 +25,15 @@ from raftreg.client.records import ServiceInstance
 from raftreg.client.services.calls import Balancer, ChosenInstance, mutual_tls_context
 from raftreg.client.services.discovery import Lookups
 from raftreg.client.services.load_balancing import least_latency, random, round_robin, weighted
-from raftreg.client.services.retries import SAFE_METHODS, AttemptFailure, HttpAttempts
+from raftreg.client.services.retries import SAFE_METHODS, AttemptFailure, HttpAttempts, connect_limit_s
 
 log = logging.getLogger("raftreg.client")
 
 _PLACEHOLDER_HOST: Final = "instance"  # a service's name need not be a valid host name
 _SMALL_BODY_MAX: Final = 1 << 20
-_CONNECT_S: Final = 1.0
-_CONNECT_SHARE: Final = 0.25  # of a caller's total timeout, which then suffices for four attempts
 _TOTAL_S: Final = 300.0  # aiohttp's default
-_TIMEOUT: Final = aiohttp.ClientTimeout(total=_TOTAL_S, sock_connect=_CONNECT_S)
-# `sock_connect` includes the TLS handshake. Those of a burst share one event loop, and would all time out together.
-_TLS_TIMEOUT: Final = aiohttp.ClientTimeout(total=_TOTAL_S, sock_connect=5.0)
+_TIMEOUT: Final = aiohttp.ClientTimeout(total=_TOTAL_S, sock_connect=connect_limit_s(None))
+_TLS_TIMEOUT: Final = aiohttp.ClientTimeout(total=_TOTAL_S, sock_connect=connect_limit_s(None, is_tls=True))
 _RECENT_SESSIONS_MAX: Final = 256
 _INSTANCE_CONNECTIONS_MAX: Final = 100  # aiohttp's default for a whole pool
 # Two hanging instances leave connections for the others, and a burst stays well below the usual 1,024 open files.
@@ -285,7 +282,7 @@ def _with_connect_timeout(timeout: object) -> object:
     return aiohttp.ClientTimeout(
         total=timeout.total,
         sock_read=timeout.sock_read,
-        sock_connect=max(_CONNECT_S, limit_s * _CONNECT_SHARE),
+        sock_connect=connect_limit_s(limit_s),
         ceil_threshold=timeout.ceil_threshold,
     )
 

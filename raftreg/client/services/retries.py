@@ -15,6 +15,16 @@ SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 _RETRIED_STATUSES: Final = frozenset({502, 503, 504})
 _ATTEMPTS_MAX: Final = 4
 _SEARCH_S: Final = 5.0  # how long a request that was never sent may go on beyond _ATTEMPTS_MAX
+_CONNECT_S: Final = 1.0
+# This includes the handshake. Those of a burst share one event loop, and would all time out together.
+_TLS_CONNECT_S: Final = 5.0
+
+
+def connect_limit_s(timeout_s: float | None, *, is_tls: bool = False) -> float:
+    """Return how long to wait for a connection, so that a dead host leaves time for the other attempts."""
+    if timeout_s is None:
+        return _TLS_CONNECT_S if is_tls else _CONNECT_S
+    return max(_CONNECT_S, timeout_s / _ATTEMPTS_MAX)
 
 
 class AttemptFailure(Enum):
@@ -53,6 +63,11 @@ class HttpAttempts:
             self._calls.retry_budget.deposit()
         self.tried += (chosen.instance,)
         return chosen.instance
+
+    @property
+    def has_alternative(self) -> bool:
+        """Whether another instance is sure to be tried if this attempt gets no connection."""
+        return len(self.tried) < min(_ATTEMPTS_MAX, len(self._eligible))
 
     def finish(self, status: int) -> None:
         """End the attempt. Any server error is a failure, or an instance that fails fast would attract calls."""
