@@ -101,6 +101,6 @@ export function trafficCard(app, service, reload) {
       const read = async (kind) => [kind, await api.optional(api.configEntry(kind, service))];
       entries = Object.fromEntries(await Promise.all(Object.keys(TEMPLATES).map(read)));
     },
-    draw: (fault) => card(t.traffic, html`<ul class="sections">${Object.keys(TEMPLATES).map(entrySection)} ${faultSection(fault)}</ul>`),
+    draw: (fault) => card(t.traffic, html`<ul class="sections"><li class="muted">${t.trafficCallers}</li>${Object.keys(TEMPLATES).map(entrySection)} ${faultSection(fault)}</ul>`),
   };
 }

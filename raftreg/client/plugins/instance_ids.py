@@ -1,5 +1,7 @@
 """The IDs of the instances that the framework plugins register. Applications need them before the server starts."""
 
+import logging
+import sys
 from dataclasses import dataclass
 
 from raftreg.client.client import AsyncClient
@@ -7,6 +9,8 @@ from raftreg.client.plugins.workers import Options
 from raftreg.client.serving.registration import InstanceSpec
 from raftreg.errors import RaftregError
 from raftreg.formats.addresses import address_towards
+
+log = logging.getLogger("raftreg.client")
 
 
 @dataclass(frozen=True)
@@ -23,6 +27,13 @@ def declare(service: str, port: int, options: Options, registry: AsyncClient | N
     spec = InstanceSpec(service, port, **options)
     if not isinstance(registry, AsyncClient | None):
         raise TypeError(f"`registry` must be an AsyncClient, not {type(registry).__name__}")
+    if "_" in spec.service and "django.core.handlers.base" in sys.modules:
+        log.warning(
+            "Django rejects a host name with an underscore, so calls to http://%s/ will get status 400. "
+            "Name the service %s instead.",
+            spec.service,
+            spec.service.replace("_", "-"),
+        )
     _declared.setdefault(spec.service, {})[spec.port] = _Declared(spec, registry)
     return options | {"tags": spec.tags}  # The check has used up tags that were given as an iterator.
 

@@ -30,6 +30,7 @@ def registered(
 
     @asynccontextmanager
     async def lifespan(app: Any) -> AsyncIterator[Any]:
+        _warn_of_event_handlers(app)
         async with (
             inner(app) if inner is not None else nullcontext() as state,
             registered_worker(registry, service, port, options),
@@ -45,3 +46,15 @@ def registered(
                 raise
 
     return lifespan
+
+
+def _warn_of_event_handlers(app: Any) -> None:
+    """The plugin cannot call them itself. The lists include those of routers, which would then run twice."""
+    router = getattr(app, "router", None)
+    handlers = [*getattr(router, "on_startup", ()), *getattr(router, "on_shutdown", ())]
+    if handlers:
+        log.warning(
+            "FastAPI does not call `app.on_event` handlers once there is a lifespan, such as raftreg's plugin. "
+            "Move the work of %s into a lifespan of your own, and pass that to the plugin as `inner`.",
+            ", ".join(getattr(handler, "__name__", repr(handler)) for handler in handlers),
+        )

@@ -223,6 +223,7 @@ export default {
 
   // Traffic routing and rollouts.
   traffic: "Traffic",
+  trafficCallers: "Only Envoy and gRPC clients that use xDS follow routes, splits and the resolver. Other callers, such as the Python client and DNS, use all healthy instances.",
   entryKinds: { "service-router": "Routes", "service-splitter": "Splits", "service-resolver": "Resolver" },
   editAsJson: "Edit as JSON",
   editAsPercentages: "Edit as percentages",

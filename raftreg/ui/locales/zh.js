@@ -224,6 +224,7 @@ export default {
 
   // Traffic routing and rollouts.
   traffic: "流量",
+  trafficCallers: "只有 Envoy 和使用 xDS 的 gRPC 客户端遵循路由、分流和解析器。其他调用方（如 Python 客户端和 DNS）会使用所有健康实例。",
   entryKinds: { "service-router": "路由", "service-splitter": "分流", "service-resolver": "解析器" },
   editAsJson: "以 JSON 编辑",
   editAsPercentages: "以百分比编辑",
