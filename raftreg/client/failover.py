@@ -212,6 +212,7 @@ class RegistryRequest:
     may_have_happened: bool = False  # whether a failed attempt may have been applied
     last_choice: Reply | None = None  # the last retryable error response
     headers: Mapping[str, str] = field(default_factory=dict)
+    is_traced: bool = False  # whether it belongs in the application's traces, unlike heartbeats and watches
 
     @property
     def what(self) -> str:

@@ -100,6 +100,27 @@ class _NodeResponse(aiohttp.ClientResponse):
         super().close()
 
 
+class _NodeSessions:
+    """Two sessions that share their connections. Tracers such as OpenTelemetry see only one of them."""
+
+    def __init__(self, connect_s: float) -> None:
+        self.connector = aiohttp.TCPConnector(limit=0, resolver=_Resolver())
+        self.traced = self._create(connect_s)
+        self.untraced = self._create(connect_s)
+        self.untraced.trace_configs.clear()  # Tracers add themselves to every new session.
+
+    def _create(self, connect_s: float) -> aiohttp.ClientSession:
+        return aiohttp.ClientSession(
+            connector=self.connector,
+            timeout=aiohttp.ClientTimeout(total=None, sock_connect=connect_s),
+            cookie_jar=aiohttp.DummyCookieJar(),
+            response_class=_NodeResponse,
+        )
+
+    async def close(self) -> None:
+        await self.connector.close()  # A session counts as closed once its connector is.
+
+
 class Requests(Sender[ProgramAttempt]):
     """Sends requests to the nodes over a pool of aiohttp connections."""
 
@@ -112,7 +133,7 @@ class Requests(Sender[ProgramAttempt]):
     ) -> None:
         super().__init__(KnownNodes(urls, clock), clock, token)
         self._tls = tls
-        self._session: aiohttp.ClientSession | None = None
+        self._session: _NodeSessions | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._pid = os.getpid()
         self._inherited_pools: list[_ConnectionPool] = []
@@ -247,7 +268,7 @@ class Requests(Sender[ProgramAttempt]):
         Any status other than 200 and 410 is an error, as in `send`.
         """
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=self._connect_s, sock_read=silent_s)
-        async with self._open_session().get(
+        async with self._open_session(asked).get(
             self._url(node, asked),
             headers=self._headers(node),
             timeout=timeout,
@@ -337,7 +358,7 @@ class Requests(Sender[ProgramAttempt]):
         """Return the response, or a failure that says whether the node may have applied the request."""
         all_headers = {**headers, **self._headers(node)}
         try:
-            async with self._open_session().request(
+            async with self._open_session(request).request(
                 request.method,
                 self._url(node, request),
                 data=request.body or None,
@@ -367,16 +388,11 @@ class Requests(Sender[ProgramAttempt]):
         tls = self._tls()
         return {"ssl": tls.context, "server_hostname": tls.server_name or (node.name and node.name.host)}
 
-    def _open_session(self) -> aiohttp.ClientSession:
+    def _open_session(self, request: RegistryRequest) -> aiohttp.ClientSession:
         self.require_loop()
         if self._session is None:
-            self._session = aiohttp.ClientSession(
-                connector=aiohttp.TCPConnector(limit=0, resolver=_Resolver()),
-                timeout=aiohttp.ClientTimeout(total=None, sock_connect=self._connect_s),
-                cookie_jar=aiohttp.DummyCookieJar(),
-                response_class=_NodeResponse,
-            )
-        return self._session
+            self._session = _NodeSessions(self._connect_s)
+        return self._session.traced if request.is_traced else self._session.untraced
 
 
 def _blocking(request: RegistryRequest, index: int, wait_s: float) -> RegistryRequest:

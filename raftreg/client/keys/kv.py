@@ -12,7 +12,7 @@ from typing import Any, Final
 from raftreg.client.core.blocking_queries import FollowedRows, Row, RowKind, responses, why_empty
 from raftreg.client.core.transport import Requests
 from raftreg.client.errors import Conflict, StaleRollback
-from raftreg.client.failover import RegistryRequest, error_text
+from raftreg.client.failover import RegistryRequest, Reply, error_text
 from raftreg.client.keys.authors import author_headers
 from raftreg.client.keys.lock_keys import is_only_a_lock
 from raftreg.client.keys.transactions import Fence, KeyOperation, KeyTransaction, TxnResult
@@ -41,17 +41,21 @@ class AsyncKeyValues:
         self._timeout_s = timeout_s
         self._has_reported_hidden_keys = False
 
+    async def _send(self, request: RegistryRequest) -> Reply:
+        request.is_traced = True
+        return await self._requests.send(request, self._timeout_s)
+
     async def get(self, key: str) -> Entry | None:
         """Return the entry, or None if the key does not exist."""
         request = RegistryRequest("GET", f"/v1/kv/{_checked(key)}", accept=(200, 404))
-        reply = await self._requests.send(request, self._timeout_s)
+        reply = await self._send(request)
         return entry_of(reply.json()[0]) if reply.status == 200 else None
 
     async def list(self, prefix: str = "") -> tuple[Entry, ...]:
         """Return the entries under the prefix that the token may read, sorted by key."""
         prefix = _checked(prefix)
         request = RegistryRequest("GET", f"/v1/kv/{prefix}", {"recurse": True}, accept=(200, 404))
-        reply = await self._requests.send(request, self._timeout_s)
+        reply = await self._send(request)
         if reply.status == 404 and not self._has_reported_hidden_keys:
             # This is not an error, because the token may be meant to read only a part of the prefix.
             denied = await why_empty(self._requests, reply, f"key:read:{prefix}")
@@ -81,7 +85,7 @@ class AsyncKeyValues:
         request = RegistryRequest(
             "PUT", f"/v1/kv/{_checked(key)}", parameters, body, headers=author_headers(None, why)
         )
-        reply = await self._requests.send(request, self._timeout_s)
+        reply = await self._send(request)
         if reply.json() is not True:
             raise Conflict(key, cas or 0)
         return reply.index
@@ -99,7 +103,7 @@ class AsyncKeyValues:
         request = RegistryRequest(
             "DELETE", f"/v1/kv/{_checked(key)}", parameters, headers=author_headers(None, why)
         )
-        reply = await self._requests.send(request, self._timeout_s)
+        reply = await self._send(request)
         if reply.json() is not True:
             raise Conflict(key, cas or 0)
 
@@ -134,7 +138,7 @@ class AsyncKeyValues:
         request = RegistryRequest(
             "PUT", "/v1/txn", body=transaction.body, accept=(200, 409), headers=author_headers(None, why)
         )
-        reply = await self._requests.send(request, self._timeout_s)
+        reply = await self._send(request)
         if reply.status == 409:
             if not reply.body.startswith(b"{"):
                 raise Refused(reply.status, f"{request.what}: {error_text(reply.body)}")
@@ -145,7 +149,7 @@ class AsyncKeyValues:
     async def history(self, key: str) -> tuple[HistoryEntry, ...]:
         """Return the versions of a key, newest first. A key without a rule has none."""
         request = RegistryRequest("GET", f"/v1/raftreg/kv/history/{_checked(key)}", accept=(200, 404))
-        reply = await self._requests.send(request, self._timeout_s)
+        reply = await self._send(request)
         return tuple(_version_of(key, row) for row in reply.json()) if reply.status == 200 else ()
 
     async def rollback(
@@ -175,7 +179,7 @@ class AsyncKeyValues:
         }
         body = json.dumps({name: value for name, value in fields.items() if value is not None}).encode()
         request = RegistryRequest("POST", "/v1/raftreg/kv/rollback", body=body, accept=(200, 409))
-        reply = await self._requests.send(request, self._timeout_s)
+        reply = await self._send(request)
         if reply.status == 200:
             result = reply.json()
             skipped = tuple(row["Key"] for row in result.get("Skipped", ()))
