@@ -153,6 +153,12 @@ class Requests(Sender[ProgramAttempt]):
             "Create one in each process, for example when your module is imported."
         )
 
+    def copy(self) -> "Requests":
+        """Return a transport to the same nodes, with connections of its own, for use in another event loop."""
+        copy = Requests(self.urls, self.clock, self._token, self._tls)
+        copy.nodes = self.nodes  # These know which nodes have failed.
+        return copy
+
     @property
     def is_loop_running(self) -> bool:
         """Whether the event loop that has the connections and watches runs in this process."""

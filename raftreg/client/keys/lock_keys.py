@@ -81,6 +81,14 @@ def release_operations(entry: Entry) -> list[object]:
     return [{"KV": {"Key": entry.key, **operation}} for operation in (unchanged, unlock)]
 
 
+def transfer_operations(entry: Entry, session: str) -> list[object]:
+    """Return a transaction that passes a lock to another session, unless the key has changed since it was read."""
+    flags = 0 if is_mistakable_for_a_lock(entry) else entry.flags
+    value = base64.b64encode(entry.value).decode()
+    lock = {"Key": entry.key, "Verb": "lock", "Session": session, "Flags": flags, "Value": value}
+    return [*release_operations(entry), {"KV": lock}]
+
+
 def acquire_error(key: str, errors: Sequence[Mapping[str, Any]]) -> str | None:
     """Return the message for errors of `acquire_operations` that waiting cannot fix, or None if there is none."""
     for error in errors:

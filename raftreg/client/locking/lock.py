@@ -28,6 +28,7 @@ from raftreg.client.keys.lock_keys import (
 )
 from raftreg.client.locking.cancellation import LossCancellation
 from raftreg.client.locking.session import LockSession
+from raftreg.client.locking.termination import holding_sessions
 from raftreg.client.process.blocks import run_to_completion
 from raftreg.client.records import Entry, plain_text
 from raftreg.client.supervision import WatchState
@@ -314,6 +315,8 @@ class Lock:
         self._holder = None
         self._state.confirm()
         session.monitor(entry.modify_index, self._on_loss)
+        holding_sessions.add(session)
+        self._on_exit.callback(holding_sessions.discard, session)
         return True
 
     async def _valid_session(self) -> LockSession:

@@ -36,9 +36,9 @@ class LockSession:
 
     def __init__(self, requests: Requests, key: str, ttl_s: float, state: WatchState) -> None:
         self.id = ""
-        self._requests = requests
+        self.requests = requests
         self._clock = requests.clock
-        self._key = key
+        self.key = key
         self._ttl_s = ttl_s
         self._state = state
         self._pid = os.getpid()
@@ -55,16 +55,18 @@ class LockSession:
         """Whether the session is guaranteed to exist. Any thread may read this. A forked child never owns it."""
         return not self._has_ended and self._remaining_s() > 0 and self._pid == os.getpid()
 
+    def creation_request(self, lock_delay_s: float) -> RegistryRequest:
+        body = {"Name": self.key, "TTL": f"{self._ttl_s:g}s", "Checks": [], "LockDelay": f"{lock_delay_s:g}s"}
+        return RegistryRequest("PUT", "/v1/session/create", body=json.dumps(body).encode())
+
     async def create(self, timeout_s: float) -> None:
         """Create the session and start renewing it."""
-        body = {"Name": self._key, "TTL": f"{self._ttl_s:g}s", "Checks": [], "LockDelay": "0s"}
-        request = RegistryRequest("PUT", "/v1/session/create", body=json.dumps(body).encode())
         sent_at = self._clock.now()
-        reply = await self._requests.send(request, timeout_s)
+        reply = await self.requests.send(self.creation_request(lock_delay_s=0), timeout_s)
         self.id = str(reply.json()["ID"])
         self._renewed_at = sent_at
         self._start(self._renew)
-        self._tasks.append(asyncio.create_task(self._expire(), name=f"raftreg: lock {self._key}"))
+        self._tasks.append(asyncio.create_task(self._expire(), name=f"raftreg: lock {self.key}"))
 
     def monitor(self, index: int, on_loss: Callable[[str], None]) -> None:
         """Watch the key, which this session acquired at `index`. `on_loss` is called once, with the reason."""
@@ -72,6 +74,10 @@ class LockSession:
         self._seen_at = self._clock.now()
         self._on_loss = on_loss
         self._start(self._watch_key)
+
+    def expect_loss(self) -> None:
+        """Do not report the loss of the key, because this program is giving it up."""
+        self._on_loss = None
 
     def stop(self) -> None:
         """Stop renewing and watching. The session remains in the registry."""
@@ -83,7 +89,7 @@ class LockSession:
         """Stop, and end the session in the registry, which releases its key."""
         self.stop()
         if self.id:
-            await self._requests.send(RegistryRequest("PUT", f"/v1/session/destroy/{self.id}"), timeout_s)
+            await self.requests.send(RegistryRequest("PUT", f"/v1/session/destroy/{self.id}"), timeout_s)
 
     def _remaining_s(self) -> float:
         """Return how long the holder may still rely on the lock. That takes both a renewal and a read of the key."""
@@ -91,7 +97,7 @@ class LockSession:
 
     def _start(self, step: _Step) -> None:
         # Unlike other watches, these must not restart in a forked child, which does not hold the lock.
-        self._tasks.append(asyncio.create_task(self._repeat(step), name=f"raftreg: lock {self._key}"))
+        self._tasks.append(asyncio.create_task(self._repeat(step), name=f"raftreg: lock {self.key}"))
 
     async def _repeat(self, step: _Step) -> None:
         """Repeat a step after any outcome. The lock is healthy only while both of its steps succeed."""
@@ -123,7 +129,7 @@ class LockSession:
             return
         request = RegistryRequest("PUT", f"/v1/session/renew/{self.id}", accept=(200, 404))
         sent_at = self._clock.now()
-        reply = await self._requests.send(request, min(interval_s, _RENEWAL_TIMEOUT_S_MAX))
+        reply = await self.requests.send(request, min(interval_s, _RENEWAL_TIMEOUT_S_MAX))
         if reply.status == 404:
             self._lose("Its session has ended.")
         elif self.is_valid:
@@ -135,13 +141,13 @@ class LockSession:
         index = self._index
         # After a failure, the next read does not block, so that it fails over to the other nodes.
         self._index = 0
-        request = RegistryRequest("GET", f"/v1/kv/{self._key}", accept=(200, 404))
+        request = RegistryRequest("GET", f"/v1/kv/{self.key}", accept=(200, 404))
         began_in_loop_time = asyncio.get_running_loop().time()
         try:
             async with asyncio.timeout(WATCH_TIMEOUT_S):
-                reply = await self._requests.watch(request, index, WATCH_S)
+                reply = await self.requests.watch(request, index, WATCH_S)
         except TimeoutError:
-            self._requests.drop_idle_connections(began_in_loop_time)
+            self.requests.drop_idle_connections(began_in_loop_time)
             raise Unavailable(request.what, WATCH_TIMEOUT_S, tuple(request.tries.values())) from None
         if not self.is_valid:
             return

@@ -10,7 +10,7 @@ import logging
 import os
 import signal
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import FrameType
 from typing import Any, Final, NamedTuple, Protocol
@@ -72,6 +72,8 @@ class GracefulShutdown:
         self._blocked_for_fork: dict[int, set[signal.Signals]] = {}  # by thread
         # Whether this process is a worker that its server's master stops with SIGTERM.
         self.has_master = False
+        # Called just before a signal's default action ends the process, which skips all other cleanup.
+        self.before_termination: Callable[[], None] = lambda: None
 
     @property
     def precedes_server(self) -> bool:
@@ -176,7 +178,12 @@ class GracefulShutdown:
         if number in self._received_signals or not self._registrations:
             self._received_signals.clear()
             self._restore_handlers()
-            signal.raise_signal(number)
+            try:
+                # A second signal during the drain must not wait for anything.
+                if not self._is_draining and _ends_process(number):
+                    self.before_termination()
+            finally:
+                signal.raise_signal(number)
             return
         self._received_signals.add(number)
         if len(self._received_signals) == 1:  # Ctrl-C reaches a worker, and then its parent sends SIGTERM.
@@ -224,6 +231,12 @@ class GracefulShutdown:
         elif (current := _loop_handler(loop, number)) is not None and current._callback == self._on_signal:
             loop.add_signal_handler(number, handler._callback, *handler._args)
         self._previous_handlers.pop(number, None)
+
+
+def _ends_process(number: int) -> bool:
+    """Return whether raising the signal is sure to end this process. A container's first process ignores it."""
+    is_blocked = number in signal.pthread_sigmask(signal.SIG_BLOCK, ())
+    return signal.getsignal(number) is signal.SIG_DFL and not is_blocked and os.getpid() != 1
 
 
 def _set_handler(number: int, handler: Any) -> None:
