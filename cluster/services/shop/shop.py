@@ -19,7 +19,6 @@ PORT = int(os.environ.get("PORT", "5001"))
 
 log = logging.getLogger("shop")
 registry = AsyncClient()  # reads RAFTREG_HTTP_ADDR and RAFTREG_HTTP_TOKEN_FILE
-http = httpx.AsyncClient(transport=plugins.httpx.AsyncServiceTransport(registry, "stock"))
 
 
 class Settings(BaseModel):
@@ -44,12 +43,14 @@ def log_failure(job: asyncio.Task):
 
 @asynccontextmanager
 async def lifespan(app: FastAPI):
+    # A closed httpx client cannot be opened again, so each start of the application needs a new one.
+    http = httpx.AsyncClient(transport=plugins.httpx.AsyncServiceTransport(registry, "stock"))
     async with registry, http:
         settings = await registry.config("shop/settings/", Settings)
         job = asyncio.create_task(report())
         job.add_done_callback(log_failure)
         try:
-            yield {"settings": settings}
+            yield {"http": http, "settings": settings}
         finally:
             job.cancel()
             await asyncio.wait([job])  # so that the lock is released before the client closes
@@ -61,7 +62,7 @@ app = FastAPI(lifespan=plugins.starlette.registered("shop", port=PORT, inner=lif
 @app.get("/offers/{number}")
 async def offer(number: int, request: Request):
     try:
-        response = await http.get(f"http://stock/items/{number}")
+        response = await request.state.http.get(f"http://stock/items/{number}")
     except httpx.TransportError as error:
         raise HTTPException(503, f"stock is unavailable: {error}") from error
     if response.status_code == 404:

@@ -11,6 +11,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final, NoReturn, Protocol
+from weakref import WeakSet
 
 import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
@@ -146,6 +147,7 @@ class Requests(Sender[ProgramAttempt]):
         self.watches = WatchSupervisor(clock)
         self.watches.before_use = self.follow_loop
         self.service_sessions: _ConnectionPool | None = None  # those of `http`, which belong to the same loop
+        all_transports.add(self)
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(
@@ -399,6 +401,10 @@ class Requests(Sender[ProgramAttempt]):
         if self._session is None:
             self._session = _NodeSessions(self._connect_s)
         return self._session.traced if request.is_traced else self._session.untraced
+
+
+# The pytest plugin warns of those that lead to a real registry.
+all_transports: Final[WeakSet[Requests]] = WeakSet()
 
 
 def _blocking(request: RegistryRequest, index: int, wait_s: float) -> RegistryRequest:
