@@ -48,13 +48,7 @@ class _TestRun:
                 warnings.warn(pytest.PytestWarning(message), stacklevel=3)
 
 
-_RUN = pytest.StashKey[_TestRun]()
-
-
-def _run_of(config: pytest.Config) -> _TestRun:
-    if _RUN not in config.stash:
-        config.stash[_RUN] = _TestRun()
-    return config.stash[_RUN]
+_runs = [_TestRun()]  # The last one is current. A test may run pytest itself.
 
 
 def _urls_of_clients() -> set[_Urls]:
@@ -69,7 +63,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     """Start the session's cluster before any conftest.py or pytest-django imports the application."""
-    run = _run_of(early_config)
+    run = _TestRun()
+    _runs.append(run)
+    early_config.add_cleanup(lambda: _runs.remove(run))
     size = str(early_config.getini(_OPTION))
     if not size.isdecimal():
         raise pytest.UsageError(f"`{_OPTION}` must be a number of nodes, such as 1, not {size!r}.")
@@ -93,33 +89,33 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     environment.setenv("CONSUL_HTTP_ADDR", cluster.addresses.split(",")[0].removeprefix("http://"))
 
 
-def pytest_collection_finish(session: pytest.Session) -> None:
-    _run_of(session.config).imported = _urls_of_clients()
+def pytest_collection_finish() -> None:
+    _runs[-1].imported = _urls_of_clients()
 
 
 @pytest.hookimpl(trylast=True)
-def pytest_runtest_teardown(item: pytest.Item) -> None:
+def pytest_runtest_teardown() -> None:
     """Check after each test, because a test may import the application itself."""
-    run = _run_of(item.config)
+    run = _runs[-1]
     if run.clusters:
         run.warn_of_stray_clients()
 
 
 @pytest.fixture(scope="session")
-def raftreg_session_cluster(pytestconfig: pytest.Config) -> "ThrowAwayCluster":
+def raftreg_session_cluster() -> "ThrowAwayCluster":
     """Return the cluster of the option `raftreg_nodes`, which all clients without an address of their own use."""
-    cluster = _run_of(pytestconfig).session_cluster
+    cluster = _runs[-1].session_cluster
     if cluster is None:
         pytest.fail(f"This fixture needs `{_OPTION} = 1` or more in pytest's configuration.", pytrace=False)
     return cluster
 
 
 @pytest.fixture(scope="session")
-def raftreg_cluster(pytestconfig: pytest.Config) -> "Iterator[Callable[..., ThrowAwayCluster]]":
+def raftreg_cluster() -> "Iterator[Callable[..., ThrowAwayCluster]]":
     """Return a cluster factory: `with raftreg_cluster(3) as cluster:`. See `raftreg.testing`."""
     from raftreg.testing.cluster import ThrowAwayCluster
 
-    run = _run_of(pytestconfig)
+    run = _runs[-1]
     made: list[ThrowAwayCluster] = []
 
     def make(size: int = 3, **settings: str) -> ThrowAwayCluster:

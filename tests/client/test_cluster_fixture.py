@@ -6,6 +6,8 @@ import sys
 import tempfile
 import tomllib
 
+import pytest
+
 from raftreg.client import Client
 from tests.client.samples import PAGE
 from tests.docs.pages import ROOT, blocks
@@ -14,11 +16,11 @@ PLUGIN = "raftreg.pytest_plugin"
 MODULE = "raftreg.testing.pytest_plugin"
 
 
-def run_pytest(folder, text):
+def run_pytest(folder, text, *options, **variables):
     """Run a test of a user. Return the exit code, and what was printed."""
     (folder / "test_user.py").write_text(text)
-    command = [sys.executable, "-m", "pytest", "-q", "-p", PLUGIN, "-p", "no:cacheprovider", folder]
-    environ = {"PATH": "", "PYTHONPATH": str(ROOT), "TMPDIR": str(folder)}
+    command = [sys.executable, "-m", "pytest", "-q", "-p", PLUGIN, "-p", "no:cacheprovider", *options, folder]
+    environ = {"PATH": "", "PYTHONPATH": str(ROOT), "TMPDIR": str(folder), **variables}
     done = subprocess.run(command, cwd=folder, env=environ, capture_output=True, text=True, timeout=120)
     return done.returncode, done.stdout
 
@@ -36,6 +38,39 @@ def test_a_failure_shows_the_logs(tmp_path):
     status, printed = run_pytest(tmp_path, text)
     assert 1 == status
     assert "--- the last lines of n1" in printed
+
+
+def test_a_client_from_the_import_uses_the_session_cluster(tmp_path, node, registry):
+    (tmp_path / "conftest.py").write_text(
+        "from raftreg.client import Client\nClient().kv.put('imported', '1')"
+    )
+    text = """
+from raftreg.client import Client
+registry = Client()
+def test_it(raftreg_session_cluster):
+    assert registry.kv.get("imported")
+    assert Client(raftreg_session_cluster.addresses).kv.get("imported")
+"""
+    shell = {"RAFTREG_HTTP_ADDR": node.address, "CONSUL_HTTP_TOKEN_FILE": "absent"}
+    status, printed = run_pytest(tmp_path, text, "-o", "raftreg_nodes=1", **shell)
+    assert 0 == status, printed
+    assert "not a test cluster" not in printed
+    assert registry.kv.get("imported") is None
+    assert [] == glob.glob(f"{tmp_path}/raftreg-test-*")
+
+
+@pytest.mark.parametrize(("at_import", "in_test"), [("Client()", "None"), ("None", "Client()")])
+def test_a_client_of_the_shells_registry_causes_a_warning(tmp_path, node, at_import, in_test):
+    text = f"""
+from raftreg.client import Client
+clients = [{at_import}]
+def test_it(raftreg_cluster):
+    clients.extend([Client(raftreg_cluster(1).addresses), {in_test}])
+"""
+    status, printed = run_pytest(tmp_path, text, RAFTREG_HTTP_ADDR=node.address)
+    assert 0 == status, printed
+    assert 1 == printed.count("not a test cluster")
+    assert f"uses http://{node.address}," in printed
 
 
 def test_unused_plugin_imports_nothing_else():

@@ -15,6 +15,10 @@ from raftreg.clock import Clock
 # registered program needs no pings.
 _QUIET_S: Final = 3.4
 _LATE_S: Final = 0.5  # After this time, a second node is pinged too.
+_OVERLOAD_S: Final = (
+    0.2  # A timer that is this late shows that the program itself is too busy to judge a node.
+)
+_PING_TIMEOUT_S: Final = 10.0
 
 
 class NodeMonitor:
@@ -67,23 +71,23 @@ class NodeMonitor:
 
     async def _hangs(self, node: KnownNode) -> bool:
         """Return whether another node overtakes a late one. Silence alone may be this program's own overload."""
-        others = [other for other in self._nodes.in_order() if other is not node]
-        if not others:
+        other = next((one for one in self._nodes.in_order() if one is not node), None)
+        if other is None:
             return False
+        began = self._clock.now()
         own_ping = asyncio.create_task(self._ping(node))
         pings = [own_ping]
         try:
-            await asyncio.wait([own_ping], timeout=_LATE_S)
-            for other in others:
-                if own_ping.done():
-                    break
+            await asyncio.wait(pings, timeout=_LATE_S)
+            is_overloaded = self._clock.now() - began > _LATE_S + _OVERLOAD_S
+            if not own_ping.done() and not is_overloaded:
                 other_ping = asyncio.create_task(self._ping(other))
                 pings.append(other_ping)
-                await asyncio.wait(
-                    [own_ping, other_ping], timeout=_LATE_S, return_when=asyncio.FIRST_COMPLETED
-                )
-                if other_ping.done() and other_ping.result():
-                    return not own_ping.done()
+                await asyncio.wait(pings, timeout=_LATE_S, return_when=asyncio.FIRST_COMPLETED)
+                if other_ping.done() and other_ping.result() and not own_ping.done():
+                    return True
+            # Cancelling a ping closes its connection. When everything is slow, new TLS handshakes would make it worse.
+            await asyncio.wait(pings, timeout=_PING_TIMEOUT_S)
             return False
         finally:
             if not own_ping.get_loop().is_closed():
