@@ -155,6 +155,34 @@ def test_imports_point_down_only() -> None:
     assert [] == wrong
 
 
+# The same rule for the parts of raftreg.client.
+CLIENT_LAYERS = (
+    {"__init__", "plugins"},
+    {"exports"},
+    {"sync"},
+    {"sync_handle"},
+    {"client"},
+    {"configuration", "locking", "serving"},
+    {"keys", "services"},
+    {"events", "identity"},
+    {"core"},
+    {"process"},
+    {"environment", "errors", "failover", "records", "supervision"},
+)
+
+
+def test_imports_of_the_client_point_down_only() -> None:
+    layers = {part: number for number, parts in enumerate(CLIENT_LAYERS) for part in parts}
+    wrong = []
+    for path in _sources("raftreg/client"):
+        part = path.relative_to(PACKAGE / "client").parts[0].removesuffix(".py")
+        allowed = {part}.union(CLIENT_LAYERS[-1], *CLIENT_LAYERS[layers[part] + 1 :])
+        for name, node in _imports(path):
+            if name.startswith("raftreg.client.") and name.split(".")[2] not in allowed:
+                wrong.append(f"{_where(path, node)}: {part} imports {name}")
+    assert [] == wrong
+
+
 def test_packages_avoid_their_forbidden_imports() -> None:
     wrong = [
         f"{_where(path, node)}: {name}"

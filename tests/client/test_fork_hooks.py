@@ -2,7 +2,11 @@
 
 import threading
 
+import pytest
+
 from raftreg.client.process.threads import ThreadGroup
+
+pytestmark = pytest.mark.newest
 
 
 def test_the_client_needs_no_new_thread_after_a_fork(run):

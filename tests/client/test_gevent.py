@@ -2,6 +2,8 @@
 
 import pytest
 
+pytestmark = pytest.mark.newest
+
 PATCH_ALL = "from gevent import monkey; monkey.patch_all()"
 
 

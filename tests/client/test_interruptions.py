@@ -16,6 +16,8 @@ import pytest
 from raftreg.client import AsyncClient, Client, LockLost, Put
 from raftreg.client.process.loop_thread import shared_loop_thread
 
+pytestmark = pytest.mark.newest
+
 
 class Interrupted(BaseException):
     pass

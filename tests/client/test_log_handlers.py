@@ -11,6 +11,8 @@ from raftreg.client.process import log_delivery
 from raftreg.client.process.loop_thread import shared_loop_thread
 from tests.client.following import eventually, logged
 
+pytestmark = pytest.mark.newest
+
 
 class BrokenHandler(logging.Handler):
     def emit(self, record):

@@ -30,6 +30,7 @@ async def connected(*answers):
             yield cluster, requests
         finally:
             await requests.close()
+            await asyncio.sleep(0.05)  # The nodes must accept the connection of a last ping to close it.
 
 
 def pings(cluster, node):

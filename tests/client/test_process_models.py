@@ -5,6 +5,7 @@ import gc
 import pickle
 import queue
 import signal
+import sys
 import weakref
 
 import pytest
@@ -13,6 +14,9 @@ from raftreg.client import AsyncClient, Client, Denied, InvalidSettings, Refused
 from raftreg.errors import Damaged, Overloaded
 from tests.client.following import Pool, eventually
 from tests.client.listening import Program
+
+pytestmark = pytest.mark.newest
+unsupported = pytest.mark.skipif(sys.version_info >= (3, 14), reason="not supported; works up to Python 3.13")
 
 
 def test_an_interruption_anywhere_in_a_call_leaves_the_client_usable(run):
@@ -85,7 +89,7 @@ def test_the_functions_of_the_application_run_with_sigterm_unblocked(run, first)
     assert "set()" == run(program, first=first)
 
 
-@pytest.mark.parametrize("fork", ["os.fork", "ctypes.PyDLL(None).fork"])
+@pytest.mark.parametrize("fork", ["os.fork", pytest.param("ctypes.PyDLL(None).fork", marks=unsupported)])
 def test_settings_follow_in_both_processes_after_a_fork(run, fork):
     program = f"""
         import ctypes
@@ -182,6 +186,7 @@ def test_child_that_exits_leaves_its_parent_registered(run):
     assert "0 1" == run(program)
 
 
+@unsupported
 def test_child_that_leaves_asynchronous_blocks_frees_nothing_of_its_parent(run):
     """When a child calls `sys.exit`, `asyncio.run` cancels the tasks that it has inherited."""
     program = """

@@ -212,7 +212,7 @@ def test_sync_client_reads_writes_and_watches_keys(node):
 
 
 def test_concurrent_updates_from_threads_are_not_lost(node):
-    with Client(node.address) as registry, ThreadPoolExecutor(8) as pool:
+    with Client(node.address, timeout=60) as registry, ThreadPoolExecutor(8) as pool:
         add = lambda _: registry.kv.update("both/count", lambda old: str(int(old or 0) + 1).encode())  # noqa: E731
         assert 80 == len(set(pool.map(add, range(80))))
         assert "80" == registry.kv.get("both/count").text

@@ -9,6 +9,8 @@ from raftreg.client import Client
 from raftreg.client.plugins.watchdog import Watchdog
 from tests.client.test_registration import free_port
 
+pytestmark = pytest.mark.newest
+
 
 @pytest.mark.slow
 def test_watchdog_survives_a_sigterm_to_all_processes_of_a_service(node):
