@@ -84,6 +84,7 @@ nav:
       - Settings: docs/settings.md
       - HTTP API: docs/http-api.md
       - Python API: docs/python-api.md
+      - Python environments: docs/python-environments.md
       - Consistency: docs/consistency.md
       - Performance: docs/performance.md
       - Benchmarks: docs/benchmarks.md

@@ -102,7 +102,7 @@ def test_workers_drain_when_all_processes_get_sigterm(name, node, registry, tmp_
 @needs_uwsgi
 def test_uwsgi_serves_a_second_caller_with_the_options_of_the_manual(node, registry, tmp_path):
     """An idle connection in the first caller's pool must not occupy the only worker."""
-    manual = (Path(__file__).parents[2] / "docs/client.md").read_text()
+    manual = (Path(__file__).parents[2] / "docs/python-environments.md").read_text()
     row = re.search(r"^\| uWSGI.*", manual, re.MULTILINE)[0]
     port = free_port()
     service = f"pooled-{port}"

@@ -13,7 +13,8 @@ def test_no_sample_is_exempt_from_running():
 
 def test_type_checkers_accept_the_samples(tmp_path):
     for number, block in enumerate(programs()):
-        (tmp_path / f"program_{number}.py").write_text(block.code)
+        name = block.how.removeprefix("save ") if block.how.startswith("save ") else f"program_{number}.py"
+        (tmp_path / name).write_text(block.code)
     command = [sys.executable, "-m", "mypy", "--strict", "--cache-dir", ROOT / ".mypy_cache", tmp_path]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert 0 == done.returncode, done.stdout
