@@ -32,7 +32,7 @@ def answering(status: int, body: str = "", **headers: str) -> Answer:
 
 async def silent(seen: Seen) -> bytes:
     """A paused node, which accepts connections and never responds."""
-    await asyncio.Event().wait()
+    await asyncio.sleep(3600)  # The timer keeps this task from being collected after the client has left.
     return b""
 
 
