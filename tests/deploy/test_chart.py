@@ -232,6 +232,24 @@ def test_the_sync_uses_https_or_the_installation_says_why_not(values, address):
     assert address.startswith("http:") == ("the sync uses plain HTTP" in output)
 
 
+@needs("helm")
+@pytest.mark.parametrize(
+    ("values", "warned"),
+    [
+        ("tokenSecret=", []),
+        ("tokenSecret=root", ["Prometheus", "The sync"]),
+        ("tokenSecret=root,monitoring.tokenSecret=metrics", ["The sync"]),
+        ("tokenSecret=root,monitoring.tokenSecret=root,sync.tokenSecret=sync", ["Prometheus"]),
+        ("tokenSecret=root,monitoring.enabled=false,sync.enabled=false", []),
+    ],
+)
+def test_the_installation_says_who_gets_the_management_token(values, warned):
+    output = helm("install", "raftreg", CHART, "--dry-run=client", "--set", f"{EVERYTHING},{values}")
+    assert warned == [
+        who for who in ("Prometheus", "The sync") if f"{who} gets the management token" in output
+    ]
+
+
 @needs("helm", "kubernetes")
 def test_the_sync_gets_variables_volumes_and_pull_secrets():
     values = "sync.env[0].name=A,sync.volumes[0].name=tls,sync.volumeMounts[0].name=tls,imagePullSecrets[0].name=pull"
