@@ -99,6 +99,7 @@ class Compaction:
 
     def _on_topics(self, topics: Sequence[Topic]) -> None:
         if COMPACT in topics:
+            self._registry.recent.compacted = self._registry.state.index
             self._requested.set()
 
     async def _on_report(self, caller: str, report: object) -> object:

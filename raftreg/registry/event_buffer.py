@@ -55,6 +55,7 @@ class EventBuffer:
         self.bytes_max = BYTES_MAX  # less on a node with little memory
         self.taken = 0  # total bytes ever added
         self.floor = floor
+        self.compacted = 0  # The index of the last `operator compact`. Earlier values may be deleted secrets.
         self.readers: set[EventSubscriber] = set()
         self._appended = asyncio.Event()
         self._is_due = False

@@ -1,13 +1,16 @@
 """A rollback restores every key or names it, whatever was deleted, locked, evicted or restored in between."""
 
 import random
+from base64 import b64encode
 
 import pytest
 
 from raftreg.api.schema.event_stream import EventFilter, EventView
 from raftreg.model.keys import LOCK_FLAG
+from raftreg.registry.compaction import Compaction
 from raftreg.state import State
 from raftreg.state.commands import KVSet, LevelRaise, WriteRequest
+from raftreg.state.compaction import Compact
 from raftreg.state.configuration import history as kv_history
 from raftreg.state.configuration import history_gaps
 from raftreg.state.configuration.history_gaps import GAPS_MAX, gap_of, with_gaps
@@ -232,6 +235,24 @@ async def test_a_recursive_purge_removes_old_values_from_histories_and_events(ce
     events = view.after(registry, start).data
     assert (False, True) == (b"c2VjcmV0" in events, b"cHVibGlj" in events)
     assert [b"2", b"1"] == await center.versions("app/other")
+
+
+@async_test(run)
+async def test_a_compaction_removes_deleted_and_overwritten_values_from_events(center):
+    registry = center.contexts["b"].registry
+    Compaction(registry, None)
+    start = registry.state.index
+    await center.set("deleted", b"secret")
+    await center.set("overwritten", b"secret")
+    await center.set("overwritten", b"public")
+    await center.ok("DELETE", "/v1/kv/deleted")
+    view = EventView(EventFilter(values=True))
+    assert b64encode(b"secret") in view.after(registry, start).data
+    await registry.write(Compact(0, registry.state.index))
+    events = view.after(registry, start).data
+    assert b64encode(b"secret") not in events
+    assert b64encode(b"public") in events
+    assert 4 == events.count(b"event: change"), "a subscriber still gets each of the four changes"
 
 
 @pytest.mark.parametrize("prefix", ["app/", "app/s/"])

@@ -10,7 +10,6 @@ from raftreg.errors import Refused
 from raftreg.formats.json_text import json_bytes
 from raftreg.http.message import QueryString
 from raftreg.registry import Registry
-from raftreg.state import State
 from raftreg.state.changes import FIELDS, RESET, SET, Change
 from raftreg.state.configuration.rules import Author
 from raftreg.state.tombstones import as_name
@@ -131,12 +130,13 @@ class EventView:
     def __init__(self, wanted: EventFilter) -> None:
         self._filter = wanted
         self._chunks: dict[int, Chunk] = {}
-        self._purged = 0  # Chunks from before a purge may hold its values.
+        self._purged = 0  # Chunks from before a purge or a compaction may hold the values that it removed.
 
     def after(self, registry: Registry, index: int) -> Chunk:
         """Return the next chunk of events after `index`. Its `end` equals `index` if nothing has changed."""
-        if self._purged != registry.state.kv_history.purged:
-            self._purged = registry.state.kv_history.purged
+        purged = max(registry.state.kv_history.purged, registry.recent.compacted)
+        if self._purged != purged:
+            self._purged = purged
             self._chunks = {}
         cached = self._chunks.get(index)
         if cached is None:
@@ -156,30 +156,38 @@ class EventView:
             visible, missing = registry.visible([one for one in changes if self._filter.wants(one)])
             missing_permissions.update(dict.fromkeys(missing))
             if visible:
-                chunks.append(self._message(registry.state, number, time_ms, visible))
+                chunks.append(self._message(registry, number, time_ms, visible))
                 size += len(chunks[-1])
             if count == _ROWS_MAX or size >= _BYTES_MAX:
                 break
         return Chunk(b"".join(chunks), index, tuple(missing_permissions))
 
-    def _message(self, state: State, index: int, time_ms: int, changes: Sequence[Change]) -> bytes:
+    def _message(self, registry: Registry, index: int, time_ms: int, changes: Sequence[Change]) -> bytes:
         if changes[0] == RESET:
             return message("reset", index, {"Index": index})
         values = self._filter.values
-        rows = [change_json(one, with_value=values and not _is_purged(state, index, one)) for one in changes]
+        rows = [
+            change_json(one, with_value=values and not _is_purged(registry, index, one)) for one in changes
+        ]
         return message("change", index, {"Index": index, "Changes": rows, "Time": time_text(time_ms)})
 
 
-def _is_purged(state: State, index: int, change: Change) -> bool:
-    """Return whether the change set a value that a later purge or a shorter history has removed."""
-    if state.kv_history.purged <= index or change[:2] != ("key", SET):
+def _is_purged(registry: Registry, index: int, change: Change) -> bool:
+    """Return whether the change set a value that a later purge, a shorter history or a compaction has removed."""
+    state = registry.state
+    precedes_purge = index < state.kv_history.purged
+    precedes_compaction = index < registry.recent.compacted
+    if not (precedes_purge or precedes_compaction) or change[:2] != ("key", SET):
         return False
     _kind, _action, key, _flags, _size, _session, value, *_ = change
     name = as_name(key)
     if (history := state.kv_history.get(name)) is not None:
         return history.versions[0].index > index
     entry = state.kv.entries.get(name)
-    return state.kv_rules.index.find(name) is not None and (entry is None or entry.value != value)
+    if entry is not None and entry.value == value:
+        return False
+    # A purge concerns only the keys that have a rule.
+    return precedes_compaction or state.kv_rules.index.find(name) is not None
 
 
 def change_json(change: Change, *, with_value: bool) -> dict[str, object]:
