@@ -1,7 +1,7 @@
 """Revocation: clients create ACL tokens, use them, delete them, and try them again at every node."""
 
 import json
-from dataclasses import replace
+from collections import deque
 
 from raftreg.checkers.history import Operation
 from raftreg.verify.client import CallOutcome, RecordingClient, SharedRun
@@ -11,6 +11,9 @@ from raftreg.verify.workloads.base import FRESH_MODES, Workload, parameters
 CHECK = "tokens: a deleted token is rejected"
 LIVE_MAX = 4
 RECENT = 3  # deleted tokens that clients try: a lagging node may still know these
+SINCE_FAULT_MAX = 4 * LIVE_MAX  # covers the last few faults, whose nodes may still be catching up
+# The key may not exist yet. Other statuses, such as 409, do not show that the token was accepted.
+ACCEPTED_STATUSES = (200, 404)
 
 
 class Tokens(Workload):
@@ -28,6 +31,10 @@ class Tokens(Workload):
         self._policy = ""
         self._live_tokens: list[tuple[str, str]] = []  # accessor and secret
         self._deleted: list[tuple[str, Operation]] = []  # secret, and the acknowledged deletion
+        # A node that a fault stops or cuts off keeps the tokens that were valid then, however many are deleted later.
+        self._valid_at_fault: set[str] = set()  # secrets
+        self._deleted_since_fault: deque[tuple[str, Operation]] = deque(maxlen=SINCE_FAULT_MAX)
+        self._faults_seen = 0
         self._leftovers: set[str] = set()  # accessors of tokens that may exist
         self._succeeded = self._rejected = 0
         self._violations: list[tuple[Operation, Operation]] = []
@@ -44,6 +51,7 @@ class Tokens(Workload):
 
     async def step(self, caller: RecordingClient) -> None:
         """Create, use or delete a token, or try a deleted one."""
+        self._note_new_faults()
         choice = caller.chance.random()
         if not self._live_tokens or (choice < 0.1 and len(self._live_tokens) < LIVE_MAX):
             await self._create(caller)
@@ -51,9 +59,17 @@ class Tokens(Workload):
             await self._delete(caller)
         elif choice < 0.4 or not self._deleted:
             _, reply = await self._use_token(caller, caller.chance.choice(self._live_tokens)[1])
-            self._succeeded += reply.ok is True
+            self._succeeded += _is_accepted(reply)
+        elif choice < 0.7 and self._deleted_since_fault:
+            await self._try_deleted(caller, *caller.chance.choice(list(self._deleted_since_fault)))
         else:
             await self._try_deleted(caller, *caller.chance.choice(self._deleted[-RECENT:]))
+
+    def _note_new_faults(self) -> None:
+        faults = len(self.world.record.faults)
+        if faults > self._faults_seen:
+            self._faults_seen = faults
+            self._valid_at_fault.update(secret for _, secret in self._live_tokens)
 
     async def clean(self, caller: RecordingClient) -> None:
         """Delete the remaining tokens and the policy."""
@@ -83,14 +99,20 @@ class Tokens(Workload):
             self._leftovers.discard(accessor)
             deletion = reply.operation("delete token", accessor)
             self._deleted = [*self._deleted[-RECENT:], (secret, deletion)]
+            if secret in self._valid_at_fault:
+                self._valid_at_fault.remove(secret)
+                self._deleted_since_fault.append((secret, deletion))
             await self._try_deleted(caller, secret, deletion)
 
     async def _try_deleted(self, caller: RecordingClient, secret: str, deletion: Operation) -> None:
         kind, reply = await self._use_token(caller, secret)
-        if reply.ok:
-            use = reply.operation(f"{kind} at {reply.node}", deletion.key)
-            self._violations.append((deletion, replace(use, result="accepted")))
-        self._rejected += reply.ok is False
+        if reply.answer is not None and _is_accepted(reply):
+            use = reply.operation(
+                f"{kind} at {reply.node}", deletion.key, result=f"status {reply.answer.status}"
+            )
+            self._violations.append((deletion, use))
+        elif reply.ok is not None:
+            self._rejected += 1
 
     async def _use_token(self, caller: RecordingClient, secret: str) -> tuple[str, CallOutcome]:
         """Read or write with a token at any node, also one that is paused or partitioned."""
@@ -105,10 +127,15 @@ class Tokens(Workload):
         """Check that tokens worked before their deletion, and never after it."""
         if self._violations:
             deletion, use = self._violations[0]
-            text = f"{len(self._violations)} times, first: a {use.kind} succeeded with the deleted token {use.key}"
+            first = f"a {use.kind} succeeded with the deleted token {use.key} ({use.result})"
+            text = f"{len(self._violations)} times, first: {first}"
             return [failed(CHECK, text, (deletion, use))]
         text = f"{self._succeeded:,} requests succeeded before a deletion, {self._rejected:,} were rejected after one"
         return [passed(CHECK, text) if self._succeeded and self._rejected else empty(CHECK, text)]
+
+
+def _is_accepted(reply: CallOutcome) -> bool:
+    return reply.answer is not None and reply.answer.status in ACCEPTED_STATUSES
 
 
 def _field(reply: CallOutcome, name: str) -> str:
