@@ -17,7 +17,15 @@ from raftreg.access.preconditions import (
     owners_of,
     owners_of_message,
 )
-from raftreg.access.rules import COMMANDS, LOOKS_UP, MESSAGES, QUERIES, ResultFilter, visible_parts
+from raftreg.access.rules import (
+    COMMANDS,
+    LOOKS_UP,
+    MESSAGES,
+    QUERIES,
+    ResultFilter,
+    hide_secrets,
+    visible_parts,
+)
 from raftreg.access.visibility import filter_rows, filter_rows_now, visible_part
 from raftreg.errors import Denied, Refused
 from raftreg.model.acl_rules import LEVELS
@@ -91,6 +99,7 @@ class TokenResolver(AclModeSource, Protocol):
     """Resolves tokens to their current permissions. `generation` changes whenever a decision may change."""
 
     generation: int
+    first_token: str | None
     missing: MissingPermissions
 
     def caller(self, secret: str, client: str, kind: str = ...) -> AclCaller: ...
@@ -337,7 +346,32 @@ class GuardedRegistry(ConditionalRegistry):
             if self.caller.rights is caller.rights:
                 return cast("ReadResult[T]", result)
             options = replace(options, index=0)
+        if options.mode == "stale" and self._would_show_secrets(query):
+            return await self._read_stale_secrets(query, options)
         return await self._read(query, options)
+
+    def _would_show_secrets(self, query: "StateQuery[Any]") -> bool:
+        result_filter = QUERIES.get(type(query))
+        return result_filter is not None and result_filter.has_secrets and self.has_permission("acl", "write")
+
+    async def _read_stale_secrets(self, query: "StateQuery[T]", options: ReadOptions) -> ReadResult[T]:
+        """Show other tokens' secrets only if the caller's token is known to be valid still.
+
+        Otherwise, a deleted token could fetch a live one from a partitioned node. The node's configured management
+        token needs no leader for that, because the leader would create it again.
+        """
+        result = await self._read(query, replace(options, sharing=None))
+        result.repeat = None  # A cached response would skip the confirmation.
+        is_confirmed = self.caller.secret == self._access.first_token or await self.try_catch_up()
+        if is_confirmed and self.has_permission("acl", "write"):
+            return result
+        return ReadResult(
+            index=result.index,
+            value=cast("T", hide_secrets(result.value, self.caller.secret)),
+            known_leader=result.known_leader,
+            last_contact_ms=result.last_contact_ms,
+            filtered=result.filtered,
+        )
 
     async def _read(self, query: "StateQuery[T]", options: ReadOptions) -> ReadResult[T]:
         subject = _subject(query)

@@ -186,6 +186,9 @@ class ConditionalRegistry(Registry, ABC):
     def _permit_required(self, need: RequiredPermission) -> Precondition:
         """Like `_permit_write`, for one permission."""
 
+    def _needs_barrier(self) -> bool:
+        return self.state.level < PRECONDITIONS
+
     async def write(
         self,
         command: Command,
@@ -200,7 +203,7 @@ class ConditionalRegistry(Registry, ABC):
         state = self.state
         attempts = _Attempts(self.clock.now, self.write_timeout_s)
         while True:
-            if state.level < PRECONDITIONS:
+            if self._needs_barrier():
                 await self._reader.read(Nothing(), DEFAULT_READ)
             if request_id is not None:
                 request_id = attempt_id(self.state, request_id)
@@ -253,7 +256,7 @@ class ConditionalRegistry(Registry, ABC):
         attempts = _Attempts(self.clock.now, self.write_timeout_s)
         is_retry = False
         while True:
-            if is_retry or self.state.level < PRECONDITIONS:
+            if is_retry or self._needs_barrier():
                 await self._reader.read(Nothing(), DEFAULT_READ)
             precondition = permit()
             try:
@@ -320,6 +323,9 @@ class OpenRegistry(ConditionalRegistry):
 
     def _permit_required(self, need: RequiredPermission) -> Precondition:
         return self._precondition()
+
+    def require(self, resource: str, access: str, name: str = "") -> None:
+        self._precondition()
 
     @property
     def rights(self) -> Hashable:

@@ -386,6 +386,11 @@ class ResultFilter(FrozenStruct, frozen=True):
     rows: Callable[[Authorizer, Any], Iterable[Any]] | None = None
     at_once: int = 2000
 
+    @property
+    def has_secrets(self) -> bool:
+        """Whether the result may hold the secrets of tokens."""
+        return self.resources == _SECRETS
+
 
 def _node(authorizer: Authorizer, node: Node) -> Node | None:
     return node if authorizer.may("node", "read", node.name) else None
@@ -568,6 +573,18 @@ def _acl_record(authorizer: Authorizer, record: object) -> object:
     if isinstance(record, AclToken) and authorizer.rights.level("acl", "") != WRITE:
         return replace(record, secret=HIDDEN)
     return record
+
+
+def hide_secrets(value: object, own_secret: str) -> object:
+    """Return a record, or a sequence of them, without the secret of any token but the caller's own."""
+    match value:
+        case AclToken() if value.secret != own_secret:
+            return replace(value, secret=HIDDEN)
+        case PreparedQuery() if value.token not in ("", own_secret):
+            return replace(value, token=HIDDEN)
+        case tuple() | list():
+            return tuple(hide_secrets(record, own_secret) for record in value)
+    return value
 
 
 def _read_acl(authorizer: Authorizer, state: State, query: object) -> None:

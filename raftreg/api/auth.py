@@ -19,16 +19,19 @@ from raftreg.api.context import ApiContext, CachedReads, Handler
 from raftreg.api.errors import NO_LEADER
 from raftreg.api.routes import EAGER, NAMED, OPEN, REGISTRY, Route
 from raftreg.errors import Denied, NoLeader, Refused, Removed
-from raftreg.http.message import Request, Response
+from raftreg.http.message import DISCOVERY, Request, Response
 from raftreg.model.acl import ANONYMOUS_SECRET
+from raftreg.registry.member_advice import non_member_reason
 from raftreg.state.commands import PermissionsChanged
 
 _NODE_RESOURCES: Final = frozenset({"agent", "node"})  # resources that are named after the node
 _RELOAD: Final = "/v1/agent/reload"
+_LEAVE: Final = "/v1/agent/leave"
 _SNAPSHOT: Final = "/v1/snapshot"
 _MISSING_PATH: Final = "/v1/raftreg/acl/missing"
 # Reads about the cluster whose handlers have no read barrier.
 _WITHOUT_BARRIER: Final = ("/v1/acl/templated-", "/v1/coordinate/datacenters")
+_READS_BY_POST: Final = (DISCOVERY, "/v1/agent/connect/authorize")
 # Routes that work without a leader, using the last known ACLs, unless the request has `?consistent`.
 _STALE_ACL_PATHS: Final = ("/v1/agent/", "/v1/event/list", "/v1/raftreg/", "/metrics")
 
@@ -71,6 +74,9 @@ async def call_authorized(context: ApiContext, request: Request, route: Route, h
         response = await handler(own, request)
         if response.repeat is not None and own.registry.expires:
             response.repeat = None
+        if request.is_read and access.generation != generation:
+            # The handler has waited, so its data may be newer than the ACLs that admitted the request.
+            _admit(context, access, request, route, secret)
         return response
     except Denied:
         if access.registry.consensus.has_leader():
@@ -83,7 +89,9 @@ async def call_authorized(context: ApiContext, request: Request, route: Route, h
 
 def _only_read(request: Request, route: Route) -> bool:
     """Return whether a handled request wrote nothing. This includes read-only transactions, which use PUT."""
-    return request.is_read or (route.path == "/v1/txn" and request.timing is None)
+    if route.path == "/v1/txn":
+        return request.timing is None
+    return request.is_read or route.path.startswith(_READS_BY_POST)
 
 
 async def _catch_up(access: AclResolver, request: Request, route: Route) -> None:
@@ -97,13 +105,20 @@ async def _catch_up(access: AclResolver, request: Request, route: Route) -> None
     is_admin_request = route.guard == "acl:write" or (
         not request.is_read and (route.guard not in (REGISTRY, NAMED) or route.path == _MISSING_PATH)
     )
-    if access.mode == "off" or _is_recovery_backup(access, request, route):
+    if _changes_cluster(request, route) and _is_member(access):
+        # Membership changes carry no precondition, so even a node that sees no ACLs must confirm that.
+        await access.catch_up()
+    elif access.mode == "off" or _is_recovery_backup(access, request, route):
         if is_admin_request:
             await registry.try_catch_up()
-    elif is_admin_request and route.path != _RELOAD and registry.consensus.status().role != "starting":
+    elif is_admin_request and route.path != _RELOAD and _has_cluster(access):
         await access.catch_up()
     elif is_admin_request or "stale" not in request.query:
         await (access.catch_up() if route.path.startswith(_WITHOUT_BARRIER) else registry.try_catch_up())
+
+
+def _changes_cluster(request: Request, route: Route) -> bool:
+    return not request.is_read and (route.guard == "operator" or route.path == _LEAVE)
 
 
 def _is_recovery_backup(access: AclResolver, request: Request, route: Route) -> bool:
@@ -112,19 +127,26 @@ def _is_recovery_backup(access: AclResolver, request: Request, route: Route) -> 
 
 
 async def _settle(access: AclResolver, route: Route, is_read: bool) -> None:
-    """After a restart, learn the cluster's ACL mode before serving a request.
+    """Catch up for the first time. Until then, a node knows neither the cluster's ACLs nor its feature level.
 
-    A node that has no cluster yet still accepts join and leave. If ACLs were last known to be disabled, reads wait only
-    briefly, because they may be needed to diagnose why there is no leader.
+    Reads wait at most briefly, because they may be needed to diagnose why there is no leader. Operations on the node
+    itself may be needed to find one, so they are accepted with a token, or if the node has no cluster yet.
     """
     if access.is_acl_unknown:
         await access.catch_up()
-    elif access.mode == "off" and is_read:
-        await access.wait_settled()
-    elif access.mode == "off" and (
-        route.guard != "agent" or access.registry.consensus.status().role != "starting"
-    ):
+    elif is_read or route.path.startswith(_READS_BY_POST):
+        if access.mode == "off":
+            await access.wait_settled()
+    elif route.guard != "agent" or (access.mode == "off" and _has_cluster(access)):
         await access.catch_up()
+
+
+def _has_cluster(access: AclResolver) -> bool:
+    return access.registry.consensus.status().role != "starting"
+
+
+def _is_member(access: AclResolver) -> bool:
+    return _has_cluster(access) and non_member_reason(access.registry.consensus.status()) is None
 
 
 async def _wait_for_time(access: AclResolver, secret: str) -> None:

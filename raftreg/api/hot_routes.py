@@ -30,6 +30,7 @@ from raftreg.runtime.audit_log import AuditFile
 from raftreg.runtime.metrics import Metrics
 from raftreg.state.commands import ACLS_OFF, Command, Failed, Outdated, Precondition
 from raftreg.state.queries import KVGet
+from raftreg.versions import PRECONDITIONS
 
 _REGISTER: Final = "/v1/catalog/register"
 _TARGET_MAX: Final = 1024  # the dispatcher limits and paces longer ones
@@ -134,11 +135,13 @@ class HotRoutes:
         return reply or fail(plain, request.connection)
 
     def _write(self, plain: RawRequest, request: Request, fail: Fallback) -> Reply | None:
+        state = self._registry.state
+        if state.level < PRECONDITIONS:
+            return None  # Only the handler's read barrier can then show that the ACLs are current.
         precondition = self._permit(request, "write")
         timing = WriteTiming()
         if precondition is None or not (request.rest or request.path == _REGISTER):
             return None
-        state = self._registry.state
         command: Command
         if request.rest:
             command = kv.parse_write(self._context, request)

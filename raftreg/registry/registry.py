@@ -181,6 +181,7 @@ class Registry:
         """Start a client's write without waiting. Errors before the proposal are raised; later ones go to `ended`.
 
         With ACLS_OFF or no `precondition`, the write fails with OUTDATED if ACLs are enabled before it is applied.
+        That needs feature level PRECONDITIONS, so a client's write must not take this path at a lower one.
         It fails with RULES_CHANGED if its key has a rule.
         """
         precondition = (precondition or ACLS_OFF) if self.state.level >= PRECONDITIONS else None

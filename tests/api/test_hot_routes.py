@@ -19,7 +19,7 @@ from raftreg.model.acl import MANAGEMENT, AclPolicy, AclToken
 from raftreg.runtime.metrics import Metrics
 from raftreg.state.commands import KVSet, LevelRaise
 from raftreg.state.features.acl import AclModeSet, PolicyPut, TokenDelete, TokenPut
-from raftreg.versions import LEVEL_MAX
+from raftreg.versions import LEVEL_MAX, PRECONDITIONS
 from tests.asynchronous import async_test, until
 from tests.fake_cluster import FakeCluster
 from tests.http.test_bypass import Wire, said, turns
@@ -89,12 +89,15 @@ async def heard(wire, *requests):
     return CHANGING.sub(rb"\1", wire.answers)
 
 
-def run(scenario, names=("a",), **options):
+def run(scenario, names=("a",), level=LEVEL_MAX, **options):
     """Run a scenario against the first node's listeners."""
 
     async def main():
         cluster = FakeCluster(*names)
         door = await Door(cluster, names[-1], **options).start()
+        if len(names) > 1:
+            cluster.registry(names[0])
+        await door.registry.write(LevelRaise(level))
         try:
             await asyncio.wait_for(scenario(cluster, door), 20)
         finally:
@@ -355,3 +358,10 @@ def test_audit_log_gets_every_write_and_after_a_reload_every_read():
         assert 2 == len(events)
 
     run(scenario, audit=audit)
+
+
+@async_test(run, level=PRECONDITIONS - 1)
+async def test_a_write_without_a_precondition_goes_to_the_handler_for_its_read_barrier(cluster, door):
+    wire = await door.client(door.direct, put("/v1/kv/a"))
+    assert b"200 OK" in await heard(wire, put("/v1/kv/a"))
+    assert 0 == door.begun

@@ -89,7 +89,7 @@ async def _with_whole_log(registry: Registry) -> State:
     """Return the state after all entries of this node's Raft log, as `raftreg recover` would.
 
     Only a leader can say which of them are committed, and after a restart none is applied. Raises NoLeader if the node
-    has no data.
+    has no data, or if those entries enable ACLs and no token was checked.
     """
     state = registry.state
     entries = list(registry.consensus.unapplied())
@@ -106,6 +106,8 @@ async def _with_whole_log(registry: Registry) -> State:
             await asyncio.sleep(0)
     if state.index == 1:
         raise NoLeader("this node has no data yet")
+    if state.acl.mode != "off" and not registry.is_guarded:
+        raise NoLeader("this node has not applied the ACLs in its Raft log, so it cannot check the token")
     return state
 
 

@@ -82,8 +82,9 @@ async def post_validate(context: ApiContext, request: Request) -> Response:
     for change in changes:
         if not change.get("Key") or ("Base64" in change) == change.get("Delete", False):
             raise Refused(400, "Each change needs a Key and exactly one of Base64 and Delete")
+    await registry.whole.read(RuleList())  # First, so that the permissions are current.
+    for change in changes:
         registry.require("key", "read", change["Key"])
-    await registry.whole.read(RuleList())
     state = registry.state
     rows: list[dict[str, object]] = []
     candidates: list[Candidate] = []
