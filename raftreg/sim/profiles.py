@@ -130,6 +130,10 @@ _BASE_PROFILES = (
     Profile("wipe", faults={**CRASHES, "wipe": 2, "wipe-one": 20}, fault_rate=0.5),
     Profile("locks", faults=EVERYTHING, fault_rate=0.8, clients=1, lockers=3),
     Profile("tokens", faults=EVERYTHING, fault_rate=0.8, clients=1, tokens=True, snapshot_entries=25),
+    # Without a snapshot, each restart begins at feature level 1.
+    Profile(
+        "tokens-restarts", faults=CRASHES, fault_rate=0.8, clients=1, tokens=True, snapshot_entries=100_000
+    ),
     Profile(
         "configuration", faults=EVERYTHING, fault_rate=0.8, clients=1, snapshot_entries=25, configuration=True
     ),

@@ -4,7 +4,7 @@ from raftreg.access import AclResolver
 from raftreg.errors import NotApplied, OutcomeUnknown, Refused
 from raftreg.model.acl import MANAGEMENT, AclMode, AclToken, stricter
 from raftreg.registry import ReadOptions, Registry
-from raftreg.sim.host import TIMEOUT_S, HostGroup
+from raftreg.sim.host import TIMEOUT_S, HostGroup, SimulatedHost
 from raftreg.sim.progress import in_time
 from raftreg.state.commands import Command, KVSet, LevelRaise
 from raftreg.state.features.acl import AclModeSet, TokenDelete, TokenPut
@@ -13,7 +13,7 @@ from raftreg.versions import PRECONDITIONS
 
 _PAUSE_S = 0.05
 _KEY = "written with a token"
-_RECENT_TOKENS = 3  # the most recently deleted tokens to try, which a lagging host may still accept
+_TRIES_AT_START = 3  # requests of a client that keeps retrying while its host restarts
 
 
 class TokenClient:
@@ -31,7 +31,17 @@ class TokenClient:
         self.tokens: dict[str, bool] = {}
         self._count = 0
         self._access: dict[str, AclResolver] = {}  # by host, for its current process
+        for host in cluster.hosts.values():
+            host.after_start = self._start_access
         self._schedule()
+
+    async def _start_access(self, host: SimulatedHost, registry: Registry) -> None:
+        """Load the ACLs from the host's Raft log, as a real node does before it opens its ports."""
+        access = AclResolver(registry, registry.clock)
+        await access.start()
+        self._access[host.name] = access
+        for _ in range(_TRIES_AT_START):
+            self.loop.spawn(self._use_deleted(registry))
 
     def _schedule(self) -> None:
         self.loop.after(self.chance.expovariate(1.0 / _PAUSE_S), self._start_call)
@@ -56,11 +66,12 @@ class TokenClient:
             return
         access = self._access.get(registry.node_name)
         if access is None or access.registry is not registry:
-            access = self._access[registry.node_name] = AclResolver(registry, registry.clock)
-        secret = self.chance.choice(deleted[-_RECENT_TOKENS:])
+            return  # The process serves no requests yet.
+        still_listed = [secret for secret in deleted if secret in access.acl.accessors]
+        secret = self.chance.choice(still_listed or deleted)
         is_write = self.chance.random() < 0.5
-        if access.mode == "off" and not (is_write and registry.state.level >= PRECONDITIONS):
-            return  # For these requests, the HTTP layer rechecks the mode after a read barrier.
+        if access.mode == "off" and not is_write:
+            return  # The HTTP layer rechecks the mode after the read.
         try:
             view = access.open if access.mode == "off" else access.enter(secret, "")
             options = ReadOptions(self.chance.choice(("default", "consistent")))

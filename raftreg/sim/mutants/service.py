@@ -7,6 +7,7 @@ from itertools import count
 from typing import Any
 
 from raftreg.access import GuardedRegistry
+from raftreg.access.preconditions import ConditionalRegistry
 from raftreg.consensus.core.raft import Raft
 from raftreg.consensus.members import APP
 from raftreg.consensus.node import RaftNode
@@ -23,6 +24,7 @@ from raftreg.state.kv import KVTable
 from raftreg.state.machine import Decoded
 from raftreg.state.results import RESULTS_MAX, Results
 from raftreg.state.wire import decode_request, encode_batch, encode_request
+from raftreg.versions import PRECONDITIONS, TOKENS
 
 
 @mutant("request-ids-forgotten", "crash")
@@ -194,6 +196,14 @@ def _preconditions_ignored(patches: Patches) -> None:
 def _authorized_before_the_barrier(patches: Patches) -> None:
     """A read is authorized with the permissions from before the read barrier."""
     patches.put(GuardedRegistry, "refresh", lambda guard: None)
+
+
+@mutant("starting-level-trusted", "tokens-restarts")
+def _starting_level_trusted(patches: Patches) -> None:
+    """A restarted node skips the read barrier of a write, because its state is still at a level without ACLs."""
+    patches.put(
+        ConditionalRegistry, "_needs_barrier", lambda view: TOKENS <= view.state.level < PRECONDITIONS
+    )
 
 
 @mutant("lock-for-everybody", "locks")
