@@ -75,7 +75,8 @@ async def get_node(context: ApiContext, request: Request) -> Response:
     context.registry.require("node", "read", name)
     result = await read(context, options, NodeCoordinates(name))
     rows = list(result.value)
-    if not rows and _is_member(context, name):
+    # The permission may have been lost during the read, which has then filtered out the rows.
+    if not rows and _is_member(context, name) and context.registry.has_permission("node", "read", name):
         rows = [origin(name)]
     rows = [row for row in rows if row.segment == segment]
     if not rows:
