@@ -72,8 +72,8 @@ lock                    | quiet on   on    on   on    ends   ends  ends  quiet  
 async lock              | quiet on   on    on   on    ends   ends  ends  quiet  ends   quiet quiet  ends   ends   on    ends  -
 leader                  | quiet on   on    on   on    ends   ends  ends  quiet  ends   quiet quiet  ends   ends   on    ends  quiet
 async leader            | quiet on   on    on   on    warns  warns warns quiet  on     quiet quiet  warns  warns  on    on    -
-raftreg run             | quiet on   on    on   on    warns  warns warns quiet  on     quiet quiet  warns  warns  on    on    -
-raftreg run --mesh      | quiet on   on    on   on    warns  warns warns quiet  warns  quiet quiet  warns  warns  on    on    -
+raftreg run             | quiet on   on    on   on    warns  warns warns on     on     quiet quiet  warns  warns  on    on    -
+raftreg run --mesh      | quiet on   on    on   on    warns  warns warns on     warns  quiet quiet  warns  warns  on    on    -
 raftreg lock            | quiet on   on    on   on    ends   ends  ends  quiet  ends   quiet quiet  ends   ends   on    ends  -
 raftreg watch           | quiet on   on    on   quiet warns  warns warns quiet  warns  quiet quiet  warns  warns  quiet on    -
 raftreg events          | quiet on   on    on   quiet warns  warns warns resets resets quiet quiet  warns  warns  quiet on    -
