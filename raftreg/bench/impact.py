@@ -2,9 +2,10 @@
 
 import asyncio
 import json
+import socket
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import ExitStack, asynccontextmanager, closing, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import ExitStack, asynccontextmanager, closing, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -101,7 +102,8 @@ class ClientFleet:
         self._tasks: list[asyncio.Task[None]] = []
         self._sessions: dict[str, str] = {}
         self._is_failing = False
-        self._ignored_pid: int | None = None  # of the node whose probes get no response
+        self._ignored_pid: int | None = None  # of the node whose probes are sent to the black hole
+        self._black_hole_port = 0
 
     @asynccontextmanager
     async def started(self) -> AsyncIterator[None]:
@@ -110,6 +112,7 @@ class ClientFleet:
         with ExitStack() as stack:
             server = await asyncio.start_server(self._respond, "127.0.0.1", 0)
             stack.callback(server.close)
+            self._black_hole_port = stack.enter_context(_black_hole())
 
             def client(home: int, timeout_s: float = TIMEOUT_S) -> _Client:
                 self._clients.append(_Client(self._cluster, home, self._counts, timeout_s))
@@ -156,7 +159,7 @@ class ClientFleet:
             self._counts.clear()
 
     async def _lose_route(self, victim: str, survivor: str) -> dict[str, float | None]:
-        """Ignore the probes of one node until it reports that, and fail the instances meanwhile."""
+        """Keep the probes of one node from connecting until it reports that, and fail the instances meanwhile."""
 
         async def is_reported() -> bool:
             return "probe" in (await self._call(victim, "GET", "raftreg/doctor"))["Unreachable"]["Services"]
@@ -249,7 +252,9 @@ class ClientFleet:
             if self._ignored_pid and await asyncio.to_thread(
                 socket_owners.owns_connection, self._ignored_pid, port, own_port
             ):
-                await reader.read()  # until the probe times out
+                # Dropping one process's packets needs root. A redirect gives it the same timeout while connecting.
+                location = b"http://127.0.0.1:%d/" % self._black_hole_port
+                writer.write(b"HTTP/1.1 302 Found\r\nLocation: %s\r\nContent-Length: 0\r\n\r\n" % location)
                 return
             status = b"500 Failing" if b"/failing-" in head and self._is_failing else b"200 OK"
             writer.write(b"HTTP/1.1 %s\r\nContent-Length: 0\r\nConnection: close\r\n\r\n" % status)
@@ -278,6 +283,16 @@ class ClientFleet:
             # A session that has ended is counted once, as a lost lock.
             await client.send("PUT", f"session/renew/{self._sessions[node]}", may_be_missing=True)
             await asyncio.sleep(SESSION_TTL_S / 5)
+
+
+@contextmanager
+def _black_hole() -> Iterator[int]:
+    """Yield a loopback port whose accept queue is full, so that Linux drops attempts to connect."""
+    with (
+        socket.create_server(("127.0.0.1", 0), backlog=0) as server,
+        socket.create_connection(server.getsockname()),
+    ):
+        yield server.getsockname()[1]
 
 
 async def _wait_until(problem: str, holds: Callable[[], Awaitable[bool]]) -> None:

@@ -119,7 +119,7 @@ METHOD = {
         "index, and a changed lookup is one that returns other instances. As soon as a node is down, the instances of "
         "two more services really fail. The node stays down until their checks are critical, for "
         f"{impact.DOWN_S:g} to {impact.NOTICE_S:g} s. The rolling restart then stops each other node for "
-        f"{impact.DOWN_S:g} s. With a lost route, the leader stays up, but its probes get no response. "
+        f"{impact.DOWN_S:g} s. With a lost route, the leader stays up, but its probes cannot connect. "
         "Each fault runs once."
     ),
 }
