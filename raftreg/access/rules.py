@@ -30,6 +30,7 @@ from raftreg.model import (
 )
 from raftreg.model.acl import AclToken
 from raftreg.model.acl_rules import INTENTION, WRITE
+from raftreg.model.instances import without_origin
 from raftreg.state import State, queries
 from raftreg.state.catalog import ServiceRow
 from raftreg.state.changes import DELETE, FIELDS, Change
@@ -401,9 +402,25 @@ def _service(authorizer: Authorizer, service: Service) -> Service | None:
 
 
 def _instance(authorizer: Authorizer, row: Any) -> object:
-    """Filter a (node, service) or (node, service, checks) row."""
+    """Filter a row that begins with a node and a service."""
     may = authorizer.may
     return row if may("node", "read", row[0].name) and may("service", "read", row[1].name) else None
+
+
+def _instance_health(authorizer: Authorizer, row: Any) -> object:
+    """Filter a (node, service, checks, ...) row. A host check on an unreadable member shows only its status."""
+    if _instance(authorizer, row) is None:
+        return None
+    node, service, checks, *rest = row
+    hidden = [one for one in checks if one.node != node.name and not authorizer.may("node", "read", one.node)]
+    if not hidden:
+        return row
+    return (
+        node,
+        service,
+        tuple(without_origin(one, node.name) if one in hidden else one for one in checks),
+        *rest,
+    )
 
 
 def _check(authorizer: Authorizer, check: Check) -> Check | None:
@@ -616,7 +633,7 @@ QUERIES: Final[Mapping[type, ResultFilter]] = {
     queries.NodeServices: ResultFilter(_host, _NODE_AND_SERVICE, "one"),
     queries.ServiceTags: ResultFilter(_tags, frozenset({"service"})),
     queries.ServiceNodes: ResultFilter(_instance, _NODE_AND_SERVICE),
-    queries.ServiceHealth: ResultFilter(_instance, _NODE_AND_SERVICE),
+    queries.ServiceHealth: ResultFilter(_instance_health, _NODE_AND_SERVICE),
     queries.NodeChecks: ResultFilter(_on_second_element(_check), _NODE_AND_SERVICE),
     queries.ServiceChecks: ResultFilter(_on_second_element(_check), _NODE_AND_SERVICE),
     queries.StateChecks: ResultFilter(_on_second_element(_check), _NODE_AND_SERVICE),
@@ -629,6 +646,7 @@ QUERIES: Final[Mapping[type, ResultFilter]] = {
     queries.NodeSessions: ResultFilter(_session, _SESSIONS),
     queries.ChecksAfter: _INTERNAL,
     queries.ChecksSince: _INTERNAL,
+    queries.HostInstances: _INTERNAL,
     queries.EveryHost: _INTERNAL,
     queries.LockDelays: _INTERNAL,
     queries.LockDelayOf: _INTERNAL,
@@ -637,12 +655,12 @@ QUERIES: Final[Mapping[type, ResultFilter]] = {
     queries.ServicesCalled: ResultFilter(_on_second_element(_service), _NODE_AND_SERVICE),
     queries.ChecksCalled: ResultFilter(_on_second_element(_check), _NODE_AND_SERVICE),
     queries.ConnectNodes: ResultFilter(_instance, _NODE_AND_SERVICE, by_service=True),
-    queries.ConnectHealth: ResultFilter(_instance, _NODE_AND_SERVICE, by_service=True),
+    queries.ConnectHealth: ResultFilter(_instance_health, _NODE_AND_SERVICE, by_service=True),
     queries.MeshedAt: _INTERNAL,
     queries.CatalogChange: ResultFilter(),
     queries.TrafficChange: ResultFilter(),
     queries.ServiceOverview: ResultFilter(_service_row, _NODE_AND_SERVICE),
-    queries.ServiceReasons: ResultFilter(_instance, _NODE_AND_SERVICE),
+    queries.ServiceReasons: ResultFilter(_instance_health, _NODE_AND_SERVICE),
     queries.HeldLocks: ResultFilter(_lock, _KEYS | _SESSIONS),
     RecentEvents: ResultFilter(_event, frozenset({"event"})),
     ConfigGet: ResultFilter(_filter_config, frozenset({"service", INTENTION}), "one", refuses=True),

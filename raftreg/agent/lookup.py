@@ -17,8 +17,16 @@ from typing import Final, TypeVar
 from raftreg.agent.caller import Caller, LocalNode
 from raftreg.errors import Refused
 from raftreg.model import OWN_HOST, REGISTERED_AT, SERF_HEALTH, SERVER_SERVICE, Check, Service, moved_from
-from raftreg.model.instances import LOOPBACK, UNKNOWN_HOST, check_source, fold_address, service_source
+from raftreg.model.instances import (
+    LOOPBACK,
+    UNKNOWN_HOST,
+    check_source,
+    fold_address,
+    host_of,
+    service_source,
+)
 from raftreg.state.catalog_indexes import MARK
+from raftreg.state.host_checks import find_host_check
 from raftreg.state.instance_lookup import (
     given_check_id,
     given_service_id,
@@ -78,7 +86,12 @@ def find_check(caller: Caller, check_id: str, access: str = "read") -> Check | N
     own = [] if source == UNKNOWN_HOST else own_checks_called(caller.registry.state.catalog, source, check_id)
     if len(own) == 1 and _may(caller, own[0], access):
         return own[0]
-    found = permitted(caller.node, caller.registry.whole.local(ChecksCalled(check_id)).value, access)
+    if not own and (host_check := find_host_check(caller.registry.state.catalog, source, check_id)):
+        return host_check
+    called = caller.registry.whole.local(ChecksCalled(check_id)).value
+    # All hosts use the same IDs for their host checks, so another host's is meant only with its suffix.
+    candidates = [(place, check) for place, check in called if not host_of(check) or MARK in check_id]
+    found = permitted(caller.node, candidates, access)
     host_records = _records_of_host(caller, source, "check", check_id, found, access)
     if host_records is None:
         host_records = _of_own_service(caller, source, check_id, found, access)

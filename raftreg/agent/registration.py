@@ -14,10 +14,11 @@ from raftreg.agent.lookup import find_service, permission_for, permitted
 from raftreg.duties.messages import AGAIN_CALL
 from raftreg.errors import NoLeader, NotApplied, OutcomeUnknown, Refused
 from raftreg.model import MEMBER_ABSENT, SERF_HEALTH, SERVER_SERVICE, Check, Probe, Service
-from raftreg.model.instances import SOURCE
+from raftreg.model.instances import SOURCE, host_of
 from raftreg.registry import ReadOptions
 from raftreg.registry.member_advice import NOT_CAUGHT_UP
 from raftreg.state.commands import Deregister, Register
+from raftreg.state.host_checks import replaced_checks
 from raftreg.state.instance_lookup import place_of
 from raftreg.state.placement import stored_check_id
 from raftreg.state.queries import CheckById, ChecksCalled, ServicesCalled
@@ -109,6 +110,9 @@ def _is_registered(context: LocalNode, check: Check) -> bool:
     host = context.registry.state.catalog.host(check.node)
     if host is None:
         return False
+    if host_of(check):
+        replaced = replaced_checks(context.registry.state.catalog, check)
+        return any(_test_of(stored) == _test_of(check) for stored in replaced)
     service = host.services.get(check.service_id)
     check_id = check.id if service is None else stored_check_id(host, check.id, service, may_replace=True)
     stored = host.checks.get(check_id)

@@ -154,6 +154,7 @@ class ApiContext(FrozenStruct, Generic[View], frozen=True):
     exports: ExportScheduler = field(default_factory=ExportScheduler)
     cluster_id: Callable[[], str] = str  # returns "" until the node belongs to a cluster
     host_resolver: HostResolver = field(default_factory=HostResolver)
+    agent_scope: str = "auto"  # or "host": which requests concern the sender's host instead of this node
 
     @property
     def removal_hold(self: "ApiContext") -> RemovalHold | None:

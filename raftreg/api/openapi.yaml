@@ -213,6 +213,7 @@ paths:
                 Flapping: []
                 RemovalsHeld: null
                 XDS: {Skipped: [], Rejected: []}
+                Hosts: {}
                 MeshOpen: false
                 Datacenters: []
                 DatacenterWarnings: []
@@ -633,6 +634,36 @@ paths:
                   Service: {type: string}
                   Similar: {type: array, items: {type: string}, description: Similar service names or instance IDs.}
                   Rejected: {type: array, items: {$ref: "#/components/schemas/RejectedRegistration"}}
+        default: {$ref: "#/components/responses/Error"}
+
+  /v1/raftreg/maintenance:
+    put:
+      operationId: setHostMaintenance
+      tags: [Services and sessions]
+      summary: Drain the instances of one host, or put them back
+      description: The headers `X-Raftreg-Host` and `X-Raftreg-Instances` have the host's address and its number of instances.
+      security: [{token: ["node:write"]}]
+      parameters:
+        - name: enable
+          in: query
+          required: true
+          description: Whether the host is in maintenance.
+          schema: {type: string, enum: ["true", "false"]}
+          example: "false"
+        - name: host
+          in: query
+          description: The address of the host. Defaults to the sender's.
+          schema: {type: string}
+          example: 10.0.0.7
+        - name: reason
+          in: query
+          description: Shown with the host's instances.
+          schema: {type: string}
+      responses:
+        "200": {description: Success}
+        "409":
+          description: The sender's address is unknown, or the feature level is below 12.
+          content: {text/plain: {}}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/weight:
@@ -1958,6 +1989,15 @@ components:
         Flapping: {type: array, items: {$ref: "#/components/schemas/FlappingCheck"}}
         RemovalsHeld: {oneOf: [{$ref: "#/components/schemas/RemovalHold"}, {type: "null"}]}
         XDS: {$ref: "#/components/schemas/XDSProblems"}
+        Hosts:
+          type: object
+          description: Problems of application hosts, by kind.
+          additionalProperties:
+            type: object
+            required: [Count, Names]
+            properties:
+              Count: {type: integer}
+              Names: {type: array, items: {type: string}}
         MeshOpen: {type: boolean, description: Whether any client can get a certificate for any service.}
         Datacenters: {type: array, items: {$ref: "#/components/schemas/DatacenterLink"}}
         DatacenterWarnings: {type: array, items: {type: string}}
@@ -2237,6 +2277,7 @@ components:
         Since: {type: [string, "null"], format: date-time}
         Cause: {type: string, enum: [probe, heartbeat, missed-heartbeat, missed-lease, node-lost, maintenance, api, sync-failed, no-sidecar]}
         ProbedBy: {type: [string, "null"]}
+        Host: {type: string, description: The address of the host that a host check concerns.}
         Back: {type: string, description: What would make the check pass again.}
 
     TargetGroup:

@@ -148,6 +148,7 @@ ROUTES: tuple[Route, ...] = (
     Route("/v1/raftreg/members/remove", "operator", {"POST": members.post_remove}),
     Route("/v1/raftreg/members/replace", "operator", {"POST": members.post_replace}),
     Route("/v1/raftreg/services", REGISTRY, {"GET": summaries.get_services}),
+    Route("/v1/raftreg/maintenance", "node", {"PUT": maintenance.put_host}),
     Route("/v1/raftreg/weight", REGISTRY, {"PUT": weight.put_weight}),
     Route("/v1/raftreg/locks", REGISTRY, {"GET": summaries.get_locks}),
     Route("/v1/raftreg/sessions", REGISTRY, {"GET": summaries.get_sessions}),

@@ -9,6 +9,7 @@ from raftreg.registry import Registry
 from raftreg.state import State
 from raftreg.state.catalog import Catalog
 from raftreg.state.changes import fold
+from raftreg.state.host_checks import is_portable
 from raftreg.state.member_machine import has_own_machine, needs_member
 from raftreg.state.outages import outage_of, registration_node
 from raftreg.structs import FrozenStruct
@@ -42,12 +43,17 @@ class Assignment(FrozenStruct, frozen=True):
         if owner not in self.absent or not self.present:
             return False
         host = catalog.host(owner)
+        if host is not None and is_portable(host, check):
+            return self._has_share(check.id)
         service = None if host is None else host.services.get(check.service_id)
         if host is None or service is None or not service.address:
             return False
         if needs_member(host, service) and not self.takes_local_checks:
             return False
-        slot = crc32(service.id.encode("utf-8", "surrogateescape")) % len(self.present)
+        return self._has_share(service.id)
+
+    def _has_share(self, record_id: str) -> bool:
+        slot = crc32(record_id.encode("utf-8", "surrogateescape")) % len(self.present)
         return self.present[slot] == self.node
 
 

@@ -100,6 +100,7 @@ class Config(FrozenStruct, frozen=True):
     max_feature_level: int | None = None  # None raises the level automatically
     check_cert_file: Path | None = None
     check_key_file: Path | None = None
+    agent_scope: str = "auto"
 
     @property
     def https_address(self) -> Address | None:
@@ -306,6 +307,7 @@ def _config(
         register_address=values.get("register-address", str),
         member_grace_s=values.get("member-grace", float),
         hold_removals_above=values.optional("hold-removals-above", float),
+        agent_scope=values.get("agent-scope", str),
         agent_view=values.get("agent-view", str),
         allowed_hosts=values.optional("allowed-hosts", tuple) or (),
         trusted_proxies=values.optional("trusted-proxies", tuple) or (),

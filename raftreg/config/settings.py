@@ -285,6 +285,15 @@ SETTINGS: tuple[Setting, ...] = (
         in_dev=True,
     ),
     Setting(
+        "agent-scope",
+        "Whether maintenance, `leave` and checks without a service always concern the sender's `host`, or only behind "
+        "a proxy on that host (`auto`).",
+        one_of("auto", "host"),
+        default="auto",
+        metavar="auto|host",
+        in_dev=True,
+    ),
+    Setting(
         "raft",
         "Listen address for traffic between nodes. Any address other than loopback requires a cluster key.",
         parse_address,

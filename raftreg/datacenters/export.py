@@ -13,11 +13,13 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftreg.datacenters.frames import UNITS_MAX, CatalogFrame, CatalogUnit, encode_frame
-from raftreg.model import REGISTERED_AT, Check
+from raftreg.model import REGISTERED_AT, Check, Service
 from raftreg.model.acl_rules import PermissionSet
+from raftreg.model.instances import without_origin
 from raftreg.registry.event_buffer import EventBuffer
 from raftreg.state import State
-from raftreg.state.catalog import Catalog
+from raftreg.state.catalog import Catalog, Host
+from raftreg.state.catalog_indexes import MARK
 from raftreg.state.changes import FIELDS, Change, fold
 from raftreg.state.sizes import check_size
 
@@ -215,7 +217,12 @@ class CatalogExport:
         service = None if host is None else host.services.get(service_id)
         if host is None or (service_id and not (service and self._may_read(node, service_id, service.name))):
             return CatalogUnit(index, *subject)
-        check = host.checks.get(check_id)
+        if service is not None and MARK in check_id:
+            # This may be a host check, which has another ID in the copy.
+            ids = (check_id, _copy_id(check_id, service))
+            found = tuple(check for check in self._checks_of(host, service) if check.id in ids)
+            return CatalogUnit(index, *subject, checks=_redact_checks(found), check_ids=ids)
+        check = None if check_id in host.host_checks else host.checks.get(check_id)
         checks = _redact_checks((check,)) if check is not None and check.service_id == service_id else ()
         return CatalogUnit(index, *subject, checks=checks, check_ids=(check_id,))
 
@@ -239,8 +246,30 @@ class CatalogExport:
         extra = service.extra
         if extra and REGISTERED_AT in extra and not self._may_read(str(extra[REGISTERED_AT]), "", ""):
             service = replace(service, extra={key: extra[key] for key in extra if key != REGISTERED_AT})
-        checks = _redact_checks(host.checks_of(service_id))
+        checks = _redact_checks(self._checks_of(host, service))
         return CatalogUnit(index, node, service_id, name, None, service, checks)
+
+    def _checks_of(self, host: Host, service: Service) -> tuple[Check, ...]:
+        """Return an instance's checks, with those of its host as if they were its own.
+
+        The receiver may not see the member that stores a host check, and an older one would take it for a node check.
+        """
+        copies = [
+            replace(
+                check if self._may_read(check.node, "", "") else without_origin(check, service.node),
+                node=service.node,
+                id=_copy_id(check.id, service),
+                service_id=service.id,
+                service_name=service.name,
+                service_tags=service.tags,
+            )
+            for check in host.inherited.get(service.id, ())
+        ]
+        return (*copies, *host.checks_of(service.id))
+
+
+def _copy_id(check_id: str, service: Service) -> str:
+    return check_id + MARK + service.id
 
 
 def _subjects_in(catalog: Catalog) -> Iterator[Subject]:

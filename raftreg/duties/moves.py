@@ -2,17 +2,20 @@
 
 from collections import defaultdict, deque
 from collections.abc import Iterable, Sequence
+from itertools import islice
 from typing import Final
 
 from raftreg.runtime.event_loop import paced
 from raftreg.state.catalog import Catalog, Host
 from raftreg.state.changes import fold
 from raftreg.state.commands import Move
+from raftreg.state.host_checks import is_portable
 from raftreg.state.member_machine import is_at_address_of, stays_on_member
 from raftreg.state.outages import outage_of, registration_node
 from raftreg.state.placement import MOVED_MAX
 
 _SCANNED_AT_ONCE: Final = 2_000  # services per event loop iteration
+HOST_CHECKS_AT_ONCE: Final = 16  # each changes all instances of its host
 
 Plan = deque[tuple[str, str]]  # the node and the ID of each instance that is still to move
 
@@ -65,3 +68,10 @@ def next_moves(remaining: Plan, targets: Sequence[Host]) -> list[Move]:
         loads[target] += 1
         batches[source, target].append(service_id)
     return [Move(source, target, tuple(ids)) for (source, target), ids in batches.items()]
+
+
+def host_check_move(source: Host, target: str) -> Move | None:
+    """Return the command that moves the next batch of a member's host checks, or None if none is left."""
+    ids = (check.id for check in source.host_checks.values() if is_portable(source, check))
+    batch = tuple(islice(ids, HOST_CHECKS_AT_ONCE))
+    return Move(source.node.name, target, host_checks=batch) if batch else None

@@ -40,6 +40,7 @@ from raftreg.state.commands import (
     Rehome,
     SessionDestroy,
 )
+from raftreg.state.host_checks import is_portable
 from raftreg.state.member_machine import stays_on_member
 from raftreg.state.outages import outage_of
 from raftreg.state.queries import CheckById, Nothing, ServiceNodes
@@ -232,8 +233,11 @@ class LivenessDuty:
         return not moving and not is_expiring
 
     async def _move_away(self, host: Host, targets: Sequence[Host]) -> bool:
-        """Move one batch of a lost member's instances. Return whether none was left."""
+        """Move a lost member's host checks, and one batch of its instances. Return whether none was left."""
         name = host.node.name
+        while move := moves.host_check_move(host, moves.least_loaded(targets)):
+            if not await self._write(move):
+                return False
         remaining = self._move_plans.get(name)
         if not remaining:
             remaining = self._move_plans[name] = await moves.plan((host,))
@@ -390,6 +394,9 @@ class OwnNodeDuty:
                 await self._registry.write(
                     Deregister(self._node.name, service.id, expected_modify_index=service.modify_index)
                 )
+        for check in list(previous.host_checks.values()):
+            if not is_portable(previous, check):
+                await self._registry.write(Deregister(self._node.name, check_id=check.id))
 
     async def _end_sessions_without_ttl(self) -> None:
         """End the sessions for which the previous member's health was the only sign of life."""

@@ -9,7 +9,7 @@ from raftreg.eureka.statuses import EurekaStatus
 from raftreg.formats.json_text import json_bytes
 from raftreg.formats.lazy_regex import lazy_pattern
 from raftreg.model import Check, Service
-from raftreg.model.instances import NODE_MAINTENANCE, ZERO_WEIGHT
+from raftreg.model.instances import ZERO_WEIGHT, is_machine_maintenance
 from raftreg.state.index_times import Times
 
 _NOT_XML: Final = lazy_pattern("[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\ud800-\udfff\ufffe\uffff]")
@@ -49,7 +49,7 @@ class Listing:
         checks = tuple(checks)
         own = EurekaStatus.of(stored["status"] if stored else "UP", checks)
         critical = [check.id for check in checks if check.status == "critical"]
-        is_drained = any(one == NODE_MAINTENANCE or one.startswith(ZERO_WEIGHT) for one in critical)
+        is_drained = any(is_machine_maintenance(one) or one.startswith(ZERO_WEIGHT) for one in critical)
         if is_drained and own.override in (None, "UP"):
             own = EurekaStatus(own.base, "OUT_OF_SERVICE")
         is_failing = any(own.base == "UP" or not one.startswith(STATUS_CHECK) for one in critical)

@@ -13,6 +13,7 @@ from typing import Final
 from raftreg.eureka.listing import Listing
 from raftreg.eureka.registration import LEASE_CHECK, STATUS_CHECK
 from raftreg.model import SERVER_SERVICE, Service
+from raftreg.model.instances import host_of
 from raftreg.registry import Registry
 from raftreg.runtime.event_loop import paced
 from raftreg.state import Topic
@@ -169,7 +170,8 @@ class CatalogMirror:
             self._candidates.setdefault(key, {})[place] = listing
             self._elect(index, key)
             for check in checks:
-                self._check_owners.setdefault((node, check.id), check.service_id)
+                if not host_of(check):  # Its events name each instance.
+                    self._check_owners.setdefault((node, check.id), check.service_id)
 
     def _elect(self, index: int, key: Key) -> None:
         """List the most recently written record with this key, or none."""

@@ -6,6 +6,8 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, TypeVar, cast
 
+from msgspec.structs import replace
+
 from raftreg.model import (
     MEMBER_ABSENT,
     OWN_HOST,
@@ -21,7 +23,7 @@ from raftreg.model import (
 
 T = TypeVar("T")
 
-# An instance with its node and the checks that decide its health: the node's, then its own.
+# An instance with its node and the checks that decide its health: the node's, its host's, then its own.
 Instance = tuple[Node, Service, tuple[Check, ...]]
 
 WEIGHT_MAX = 65_535
@@ -30,6 +32,8 @@ NEAR_IP = "_ip"  # stands for the machine that sent the request
 _DEFAULT_WEIGHTS = Weights(1, 1)
 # Key in `Service.extra` and `Probe.options`: the folded address of the host that registered the record at an agent.
 SOURCE = "Source"
+# Key in `Check.definition`: the folded address of the host to whose instances the check applies.
+OF_HOST = "OfHost"
 LOOPBACK = "127.0.0.1"  # the source of local clients in a cluster whose nodes advertise loopback addresses
 UNKNOWN_HOST = "proxy"  # the source of all clients behind trusted proxies that do not name them
 NOMAD_PREFIX = "_nomad-"  # Nomad removes every record with this ID prefix that it sees and does not know.
@@ -76,7 +80,22 @@ def protocol_of(service: Service) -> str:
 def check_source(check: Check) -> str:
     """Return the address of the host that registered the check, or "" if it is unknown or that of its service."""
     options = None if check.probe is None else check.probe.options
-    return str(options.get(SOURCE, "")) if options else ""
+    return str(options.get(SOURCE, "")) if options else host_of(check)
+
+
+def host_of(check: Check) -> str:
+    """Return the address of the host that a host check concerns, or "" for any other check."""
+    return str(check.definition.get(OF_HOST, "")) if check.definition and not check.service_id else ""
+
+
+def is_machine_maintenance(check_id: str) -> bool:
+    """Return whether this is the maintenance of a node, or that of a host, which has a suffix."""
+    return check_id.partition("~")[0] == NODE_MAINTENANCE
+
+
+def without_origin(check: Check, node: str) -> Check:
+    """Return a host check for a reader who may see an instance on `node`, but not the member that stores the check."""
+    return replace(check, node=node, name="Host check", notes="", output="", probe=None)
 
 
 def is_passing(checks: Iterable[Check], ignored: Collection[str] = ()) -> bool:
@@ -91,6 +110,9 @@ def is_critical(checks: Iterable[Check], ignored: Collection[str] = ()) -> bool:
 
 def _is_ignored(check: Check, ignored: Collection[str]) -> bool:
     """To ignore serfHealth means to ignore the failure of a member, so it covers a short absence too."""
+    if ignored and check.definition and OF_HOST in check.definition:
+        given_id, _, _ = check.id.partition(f"~{check.definition[OF_HOST]}")
+        return check.id in ignored or given_id in ignored
     return check.id in ignored or (SERF_HEALTH in ignored and check.id.startswith(MEMBER_ABSENT))
 
 

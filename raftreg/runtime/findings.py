@@ -6,7 +6,7 @@ from statistics import median
 from typing import Any, Final
 
 from raftreg.formats.durations import format_duration
-from raftreg.runtime import SYNC_SERVICE
+from raftreg.runtime import SYNC_SERVICE, host_findings
 from raftreg.runtime.cluster_findings import NOTE_FINDINGS, cluster_findings, cut_off_members
 from raftreg.runtime.node_reports import Finding, Level, NodeReport, Reports
 
@@ -539,6 +539,9 @@ CHECKS: Final[Mapping[str, Callable[[Reports], Iterator[Finding]]]] = {
     "mesh-plain-text": _plain_text,
     "even-voters": _even_voters,
     "flapping": _flapping,
+    "unwatched": host_findings.unwatched,
+    "member-drains-hosts": host_findings.drained_by_member,
+    "host-without-instances": host_findings.hosts_without_instances,
     "kubernetes-sync": _failing_syncs,
     "removals-held": _removals_held,
     "name-resolution": _slow_resolution,

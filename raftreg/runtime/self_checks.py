@@ -39,7 +39,7 @@ class NodeSetup(FrozenStruct, frozen=True):
 
 def setup_of(config: Config) -> NodeSetup:
     """Return what `raftreg doctor` compares between nodes."""
-    names = ("dc", "timing", "acl", "admit", "rejoin", "register_address", "agent_view")
+    names = ("dc", "timing", "acl", "admit", "rejoin", "register_address", "agent_view", "agent_scope")
     settings = {name.replace("_", "-"): str(getattr(config, name)) for name in names}
     percent = config.hold_removals_above
     settings["hold-removals-above"] = "off" if percent is None else f"{percent:g}%"

@@ -329,6 +329,7 @@ def _make_context(
         raft_port=config.raft_advertise.port,
         register_address=config.register_address,
         hold_removals_above=config.hold_removals_above,
+        agent_scope=config.agent_scope,
         agent_view=config.agent_view,
         proxies=TrustedProxies(config.trusted_proxies),
         allowed_hosts=config.allowed_hosts,

@@ -2,9 +2,9 @@
 
 from typing import Final
 
-from raftreg.model import Check, Service
-from raftreg.model.instances import fold_address
-from raftreg.state.catalog import NODE_LEVEL, Catalog
+from raftreg.model import SERVER_SERVICE, Check, Service
+from raftreg.model.instances import fold_address, host_of, service_source
+from raftreg.state.catalog import NODE_LEVEL, Catalog, Host
 from raftreg.state.changes import fold
 from raftreg.state.instance_lookup import place_of, services_called
 from raftreg.state.moved_names import moved_service
@@ -44,13 +44,26 @@ def aliased(catalog: Catalog, alias: Check) -> Aliased:
     place = fold(node or alias.node)
     if not option(alias, "AliasService"):
         host = catalog.hosts.get(place)
-        return Aliased(place, () if host is None else tuple(host.checks_of(NODE_LEVEL)))
+        return Aliased(place, ()) if host is None else _aliased_node(catalog, alias, host)
     service, is_unambiguous = target_of(catalog, alias)
     allowed = allowed_services(alias)
     if service is None or (allowed is not None and fold(service.name) not in allowed):
         return Aliased(place if node else "", None)
     place = fold(service.node)
     return Aliased(place if is_unambiguous else "", catalog.hosts[place].instance(service.id)[2])
+
+
+def _aliased_node(catalog: Catalog, alias: Check, host: Host) -> Aliased:
+    """Return a node's checks. A member also stands for the agent of the alias's host, so that host's checks count."""
+    checks = host.checks_of(NODE_LEVEL)
+    if SERVER_SERVICE not in host.services:
+        return Aliased(fold(host.node.name), checks)
+    owner = catalog.host(alias.node)
+    service = None if owner is None else owner.services.get(alias.service_id)
+    source = host_of(alias) if service is None else service_source(service)
+    address = source or fold_address(host.node.address)
+    # Any member may store the host's checks.
+    return Aliased("", checks + catalog.host_index.checks.get(address, ()))
 
 
 def target_of(catalog: Catalog, alias: Check, own: Service | None = None) -> tuple[Service | None, bool]:
@@ -71,7 +84,7 @@ def target_of(catalog: Catalog, alias: Check, own: Service | None = None) -> tup
     if node:
         return host.services.get(name), True
     own = own or host.services.get(alias.service_id)
-    here = fold_address(host.node.address) if own is None else place_of(host, own)
+    here = (host_of(alias) or fold_address(host.node.address)) if own is None else place_of(host, own)
     found = services_called(catalog, name)
     beside = [one for place, one in found if place == here]
     if beside:

@@ -9,6 +9,7 @@ from typing import Final
 
 from raftreg.errors import NewerFormat
 from raftreg.model import Check, Node, Service
+from raftreg.model.instances import host_of
 from raftreg.state.catalog import Catalog
 from raftreg.state.changes import fold
 from raftreg.state.commands import CheckUpdate, Command, Deregister, Register, Transaction, TxnOperation
@@ -26,6 +27,7 @@ _EXAMINED_BYTES_MAX: Final = 4096  # Only a few larger commands fit into one ent
 # In the unit of `commands.effort`: for changing a record, and for raising the index of a service.
 _RECORD_EFFORT = 128
 _INDEX_EFFORT = 4
+_INHERITING_EFFORT = 32  # for passing a host check on to an instance
 _BATCH_RECORDS: Final = 32  # that one step of a large node's removal takes
 
 
@@ -44,6 +46,8 @@ def command_effort(catalog: Catalog, command: Command) -> int:
     """Like `cascade_effort`, for a decoded command."""
     if type(command) not in _KINDS:
         return 0
+    if address := _changed_host(catalog, command):
+        return _INHERITING_EFFORT * len(catalog.host_index.instances(address))
     match command:
         case Register():
             host = catalog.host(command.node_name)
@@ -66,6 +70,18 @@ def command_effort(catalog: Catalog, command: Command) -> int:
         case RolloutEnd() | RuleDelete():
             return _RECORD_EFFORT * DELETED_MAX
     return 0
+
+
+def _changed_host(catalog: Catalog, command: Command) -> str:
+    """Return the address of the host whose host check the command changes, or ""."""
+    match command:
+        case Register(checks=[check]):
+            return host_of(check)
+        case CheckUpdate() | Deregister(service_id=None):
+            host = catalog.host(command.node)
+            if host is not None and command.check_id in host.host_checks:
+                return host_of(host.host_checks[command.check_id])
+    return ""
 
 
 def _operation_effort(catalog: Catalog, step: TxnOperation) -> int:
@@ -142,7 +158,7 @@ def removal_batches(host: Host) -> Iterator[Transaction]:
     steps: list[TxnOperation] = []
     records = 0
     services = host.hold()[1]
-    checks = host.node_checks
+    checks = (*host.node_checks, *host.host_checks.values())
     everything: list[Service | Check] = [*services, *checks]
     for record in everything:
         if records >= _BATCH_RECORDS:

@@ -9,8 +9,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftreg.model import Check, Node, Service
-from raftreg.model.instances import Instance
-from raftreg.state.catalog_indexes import IdIndex, SourceIndex
+from raftreg.model.instances import Instance, fold_address, host_of
+from raftreg.state.catalog_indexes import HostIndex, IdIndex, SourceIndex
 from raftreg.state.changes import CHECKS, DELETE, NODES, SERVICES, SET, Changes, fold
 from raftreg.state.host import NODE_LEVEL as NODE_LEVEL
 from raftreg.state.host import Host as Host
@@ -64,6 +64,7 @@ class Catalog:
         # The same by their address, "" for that of their node.
         self._connect_by_address: dict[str, ServiceIds] = {}
         self.sources = SourceIndex()
+        self.host_index = HostIndex()
         self.service_nodes = IdIndex()
         self.check_nodes = IdIndex()
         self.silence = SilenceIndex()
@@ -84,6 +85,17 @@ class Catalog:
     def instances(self, service_name: str) -> Iterator[tuple[Host, list[str]]]:
         """Return the nodes that have instances of a service, sorted by name, each with its sorted instance IDs."""
         return self._by_host(self._instances.get(fold(service_name), {}))
+
+    def instances_on(self, address: str) -> Iterator[tuple[Host, Service]]:
+        """Yield the instances of the application host with this folded address."""
+        for name, service_id in self.host_index.instances(address):
+            host = self.hosts[name]
+            yield host, host.services[service_id]
+
+    def changed_at(self, check: Check) -> int:
+        """Return the time of a check's last status change, or 0 if it is unknown."""
+        host = self.host(check.node)
+        return 0 if host is None else host.since.get(check.id, 0)
 
     def meshed(self, service_name: str) -> Iterator[tuple[Host, list[str]]]:
         """Like `instances`, for the Connect proxies and the Connect-native instances of a service.
@@ -156,7 +168,10 @@ class Catalog:
         else:
             self._forget_id(host.node)
             self.size_bytes += node_size(node) - node_size(host.node)
+            previous = host.node
             host.node = node
+            if previous.address != node.address:
+                self._follow_address(changes, host, previous)
         if node.id:
             self.name_of_id[node.id] = name
         self.counters.nodes = changes.index
@@ -165,6 +180,19 @@ class Catalog:
         self._touch_node(changes, name)
         self._touch_services_of(changes, host)
         return host
+
+    def _follow_address(self, changes: Changes, host: Host, previous: Node) -> None:
+        """Give the instances without an address of their own to the host at the node's new address."""
+        old, new = fold_address(previous.address), fold_address(host.node.address)
+        self.host_index.remove_node(old, fold(previous.name))
+        self.host_index.add_node(new, fold(previous.name))
+        if old not in self.host_index.checks and new not in self.host_index.checks:
+            return
+        for service in host.listed_services:
+            inherited = host.inherited.get(service.id)
+            self.host_index.update_inherited(host, service)
+            if host.inherited.get(service.id) != inherited:
+                self._touch_service_table(changes, SET, service)
 
     def drop_node(self, changes: Changes, host: Host) -> None:
         """Remove a node with its services and checks.
@@ -175,9 +203,12 @@ class Catalog:
             self.drop_service(changes, host, host.services[service_id])
         for check in host.take_checks(NODE_LEVEL):
             self.drop_check(changes, host, check)
+        for check_id in sorted(host.host_checks):
+            self.drop_check(changes, host, host.checks[check_id])
         self.size_bytes -= node_size(host.node)
         name = fold(host.node.name)
         del self.hosts[name]
+        self.host_index.remove_node(fold_address(host.node.address), name)
         remove(self._names, name)
         self._forget_id(host.node)
         self.counters.nodes = changes.index
@@ -217,6 +248,7 @@ class Catalog:
         for check in checks:
             self._remove_check(changes, host, check)
         self.sources.drop_service(host, host.services[service.id])
+        self.host_index.remove_instance(host.services[service.id])
         self.size_bytes -= service_size(host.services[service.id])
         host.drop_service(service.id)
         self._forget_service(service)
@@ -228,15 +260,17 @@ class Catalog:
         """Add or replace a check. Its service must exist. For `regroup`, see `Host.put_check`."""
         old = host.checks.get(check.id)
         previous: tuple[str, ...] = ()
-        if old is not None and old.service_id != check.service_id:
+        if old is not None and host_of(old) != host_of(check):
+            self._record_check(changes, DELETE, old)
+            self._touch_check(changes, host, old)
+        elif old is not None and old.service_id != check.service_id:
             self._touch_check(changes, host, old)
             previous = old.service_id, old.service_name
         self._add_check(host, check, regroup=regroup)
         old_status = None if old is None else old.status
         if changes.time and old_status != check.status:
             host.note_since(check.id, changes.time)
-        place = check.node, check.id, check.service_id, check.service_name
-        changes.records.append(("check", SET, *place, check.status, old_status, *previous))
+        self._record_check(changes, SET, check, check.status, old_status, *previous)
         self._touch_check(changes, host, check)
         if check.status == "critical":
             changes.lost.append((fold(check.node), check.id))
@@ -248,11 +282,21 @@ class Catalog:
     def _remove_check(self, changes: Changes, host: Host, check: Check) -> None:
         self.sources.drop_check(host, host.checks[check.id])
         self.size_bytes -= check_size(host.checks[check.id])
+        self._index_host_check(host.checks[check.id], None)
         host.drop_check(check)
         self.check_nodes.remove(check.id, fold(check.node))
-        changes.records.append(("check", DELETE, check.node, check.id, check.service_id, check.service_name))
+        self._record_check(changes, DELETE, check)
         self._touch_check(changes, host, check)
         changes.lost.append((fold(check.node), check.id))
+
+    def _record_check(self, changes: Changes, action: str, check: Check, *details: str | None) -> None:
+        """Add the event of a check. A host check gets one per instance, because readers follow nodes or services."""
+        subjects = [(check.node, check.id, check.service_id, check.service_name)]
+        address = host_of(check)
+        if address and self.host_index.instances(address):
+            subjects = [(one.node, check.id, one.id, one.name) for _, one in self.instances_on(address)]
+        for subject in subjects:
+            changes.records.append(("check", action, *subject, *details))
 
     # Indexes and topics that a change affects.
 
@@ -305,6 +349,10 @@ class Catalog:
         service = host.services.get(check.service_id)
         if service is not None:
             self._touch_service(changes, fold(service.name))
+        elif address := host_of(check):
+            for _, instance in self.instances_on(address):
+                self._touch_node(changes, fold(instance.node))
+                self._touch_service(changes, fold(instance.name))
         elif check.service_id == NODE_LEVEL:
             self._touch_services_of(changes, host)
 
@@ -365,6 +413,7 @@ class Catalog:
         if name not in self.hosts:
             insort(self._names, name)
         host = self.hosts[name] = Host(node)
+        self.host_index.add_node(fold_address(node.address), name)
         self.size_bytes += node_size(node)
         return host
 
@@ -373,6 +422,11 @@ class Catalog:
         place = fold(service.node)
         old = host.services.get(service.id)
         self.size_bytes += service_size(service) if old is None else service_growth(service, old)
+        if old is None or (old.address, old.extra) != (service.address, service.extra):
+            if old is not None:
+                self.host_index.remove_instance(old)
+            self.host_index.add_instance(service)
+            self.host_index.update_inherited(host, service)
         if old is not None and _lookup_fields(old) == _lookup_fields(service) and not destinations(service):
             host.put_service(service)
             return
@@ -415,6 +469,20 @@ class Catalog:
         self.silence.update(host, old, check)
         self.size_bytes += check_size(check) - (0 if old is None else check_size(old))
         host.put_check(check, regroup=regroup)
+        self._index_host_check(old, check)
+
+    def _index_host_check(self, old: Check | None, new: Check | None) -> None:
+        """Pass the change of a check on to the instances of its host, if it is or was a host check."""
+        addresses = set()
+        if old is not None and host_of(old):
+            self.host_index.remove_check(old)
+            addresses.add(host_of(old))
+        if new is not None and host_of(new):
+            self.host_index.add_check(new)
+            addresses.add(host_of(new))
+        for address in addresses:
+            for host, service in self.instances_on(address):
+                self.host_index.update_inherited(host, service)
 
     def check_indexes(self) -> None:
         """Raise ValueError unless the nodes and services with an index are exactly the existing ones."""
@@ -436,9 +504,7 @@ def instances_of(found: Iterable[tuple[Host, list[str]]]) -> Sequence[Instance]:
     places = list(found)
     if _is_eager_cheaper(places):
         return tuple([host.instance(one) for host, ids in places for one in ids])
-    return InstanceRows(
-        [(host.node, host.node_checks, list(map(host.entries.__getitem__, ids))) for host, ids in places]
-    )
+    return InstanceRows([(host.node, host.node_checks, host.health_entries(ids)) for host, ids in places])
 
 
 def _is_eager_cheaper(places: list[tuple[Host, list[str]]]) -> bool:

@@ -1,10 +1,13 @@
 """Secondary indexes of the catalog: services and checks by ID, and by the host that registered them."""
 
-from collections.abc import Mapping, Set
+from bisect import bisect_left, insort
+from collections.abc import Iterator, Mapping, Set
+from operator import attrgetter
+from sys import intern
 from typing import Final
 
-from raftreg.model import Check, Service
-from raftreg.model.instances import check_source, service_source
+from raftreg.model import Check, Node, Service
+from raftreg.model.instances import check_source, fold_address, host_of, service_source
 from raftreg.state.changes import fold
 from raftreg.state.host import Host
 
@@ -16,6 +19,7 @@ _SUFFIXES_MAX: Final = 3  # suffixes that are searched for, which limits the wor
 IdsByNode = Mapping[str, Set[str]]  # record IDs by folded node name
 # A removed service, a removed check with its service, or a removed node check.
 Removal = tuple[Host, Service | None, Check | None]
+_Places = dict[str, list[tuple[str, str]]]  # sorted pairs of folded node name and service ID
 _Index = dict[str, dict[str, set[str]]]
 
 
@@ -87,6 +91,75 @@ def _remove(index: _Index, source: str, record: Service | Check) -> None:
             del by_node[node]
         if not by_node:
             del index[source]
+
+
+def hosts_of(node: Node, service: Service) -> tuple[str, ...]:
+    """Return the hosts whose checks apply to an instance: the one that registered it, and the one at its address."""
+    source = service_source(service)
+    address = fold_address(service.address or node.address)
+    return (address,) if source in ("", address) else (source, address)
+
+
+class HostIndex:
+    """The instances and the host checks of each application host, by its folded address (see `host_checks`)."""
+
+    def __init__(self) -> None:
+        self.checks: dict[str, tuple[Check, ...]] = {}  # sorted by ID and node
+        self._by_address: _Places = {}
+        # Instances without an address are found through their node, so that it can change its address cheaply.
+        self._by_node: _Places = {}
+        self._nodes_at: dict[str, set[str]] = {}
+
+    def instances(self, address: str) -> list[tuple[str, str]]:
+        """Return the folded node name and the ID of each of a host's instances, sorted."""
+        places = list(self._by_address.get(address, ()))
+        for node in self._nodes_at.get(address, ()):
+            places += self._by_node.get(node, ())
+        return sorted(dict.fromkeys(places))
+
+    def add_node(self, address: str, name: str) -> None:
+        self._nodes_at.setdefault(address, set()).add(name)
+
+    def remove_node(self, address: str, name: str) -> None:
+        self._nodes_at[address].remove(name)
+        if not self._nodes_at[address]:
+            del self._nodes_at[address]
+
+    def add_instance(self, service: Service) -> None:
+        for table, key in self._keys(service):
+            insort(table.setdefault(key, []), (intern(fold(service.node)), service.id))
+
+    def remove_instance(self, service: Service) -> None:
+        for table, key in self._keys(service):
+            places = table[key]
+            del places[bisect_left(places, (fold(service.node), service.id))]
+            if not places:
+                del table[key]
+
+    def _keys(self, service: Service) -> Iterator[tuple[_Places, str]]:
+        if not service.address:
+            yield self._by_node, fold(service.node)
+        for address in {service_source(service), fold_address(service.address)} - {""}:
+            yield self._by_address, address
+
+    def add_check(self, check: Check) -> None:
+        checks = (*self.checks.get(host_of(check), ()), check)
+        self.checks[host_of(check)] = tuple(sorted(checks, key=attrgetter("id", "node")))
+
+    def remove_check(self, check: Check) -> None:
+        others = tuple(other for other in self.checks.pop(host_of(check)) if other != check)
+        if others:
+            self.checks[host_of(check)] = others
+
+    def update_inherited(self, host: Host, service: Service) -> None:
+        """Store with an instance the host checks that apply to it, so that lookups need not search for them."""
+        checks: tuple[Check, ...] = ()
+        for address in hosts_of(host.node, service) if self.checks else ():
+            checks += self.checks.get(address, ())
+        if checks:
+            host.inherited[service.id] = checks
+        else:
+            host.inherited.pop(service.id, None)
 
 
 class IdIndex:

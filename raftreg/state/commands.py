@@ -15,6 +15,7 @@ from typing import Annotated, Any, Final, NamedTuple, TypeVar
 from raftreg import versions
 from raftreg.errors import NewerFormat, Refused
 from raftreg.model import Check, KVEntry, Node, Service, Session
+from raftreg.model.instances import host_of
 from raftreg.state import codec
 from raftreg.state.codec import (
     Shape,
@@ -112,9 +113,13 @@ def levels_of_extra(extra: Mapping[str, object] | None) -> Iterable[tuple[str, i
 
 
 def _levels_of_checks(checks: Iterable[Check | None]) -> Iterable[tuple[str, int]]:
-    return [
-        ("a check of type session", versions.SESSION_CHECKS) for one in checks if one and one.session_name
-    ]
+    levels = []
+    for check in filter(None, checks):
+        if check.session_name:
+            levels.append(("a check of type session", versions.SESSION_CHECKS))
+        if host_of(check):
+            levels.append(("a host check", versions.HOST_CHECKS))
+    return levels
 
 
 AnyCommand = TypeVar("AnyCommand", bound=type[Command])
@@ -328,10 +333,10 @@ class AbsenceSet(Command, frozen=True):
 
 @command_type(49, level=versions.MEMBER_GRACE)
 class Move(Command, frozen=True):
-    """Like Rehome, for the named services and sessions of `node`. Those that cannot move are skipped.
+    """Like Rehome, for the named services, sessions and host checks of `node`. Those that cannot move are skipped.
 
     With `returns`, a service moves only if it was registered through `to`, and if that ends no session.
-    Result: how many services and sessions moved.
+    Result: how many of them moved.
     """
 
     node: str
@@ -339,6 +344,10 @@ class Move(Command, frozen=True):
     services: tuple[str, ...] = ()
     sessions: tuple[str, ...] = ()
     returns: bool = False
+    host_checks: Annotated[tuple[str, ...] | None, LATER] = None
+
+    def needed_levels(self) -> Iterable[tuple[str, int]]:
+        return () if self.host_checks is None else (("a host check", versions.HOST_CHECKS),)
 
 
 class KVOperand(FrozenStruct, frozen=True, array_like=True):

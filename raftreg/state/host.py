@@ -1,12 +1,13 @@
 """One node of the catalog with its services and checks."""
 
 from bisect import bisect_left
+from collections.abc import Iterable
 from operator import attrgetter
 
 from msgspec import field
 
 from raftreg.model import Check, Node, Service
-from raftreg.model.instances import Instance
+from raftreg.model.instances import Instance, host_of
 from raftreg.model.probe_targets import is_local_check
 from raftreg.runtime.memory import untracked
 from raftreg.state.lazy_rows import Entry
@@ -39,6 +40,10 @@ class Host(MutableStruct):
     session_checks: dict[str, set[str]] = field(default_factory=dict)
     # By service ID, how many checks run a script or probe localhost. Services without any are left out.
     local_check_counts: dict[str, int] = field(default_factory=dict)
+    # The host checks that this node stores, by ID. They are not among `node_checks`.
+    host_checks: dict[str, Check] = field(default_factory=dict)
+    # By service ID, the host checks that apply to it, wherever they are stored. Services without any are left out.
+    inherited: dict[str, tuple[Check, ...]] = field(default_factory=dict)
 
     def hold(self) -> tuple[Node, list[Service], list[Check], dict[str, int]]:
         """Return the current records and times. They stay unchanged, because the next write copies them first."""
@@ -73,9 +78,16 @@ class Host(MutableStruct):
         return found + self.listed_checks[begin:]
 
     def instance(self, service_id: str) -> Instance:
-        """Return a service with the checks that determine its health: the node's, then its own."""
+        """Return a service with the checks that determine its health: the node's, its host's, then its own."""
         service, own = self.entries[service_id]
-        return self.node, service, self.node_checks + own
+        return self.node, service, self.node_checks + self.inherited.get(service_id, ()) + own
+
+    def health_entries(self, service_ids: Iterable[str]) -> list[Entry]:
+        """Return services, each with its host's checks and its own."""
+        entries = map(self.entries.__getitem__, service_ids)
+        if not self.inherited:
+            return list(entries)
+        return [(service, self.inherited.get(service.id, ()) + own) for service, own in entries]
 
     def put_service(self, service: Service) -> None:
         """Add or replace a service."""
@@ -93,6 +105,7 @@ class Host(MutableStruct):
         """Remove a service whose checks were already removed."""
         self._copy_on_write()
         del self.services[service_id], self.entries[service_id]
+        self.inherited.pop(service_id, None)
         at = bisect_left(self.ordered_services, service_id)
         del self.ordered_services[at], self.listed_services[at]
 
@@ -114,7 +127,7 @@ class Host(MutableStruct):
         self._count_local(check, 1)
         if name := check.session_name:
             self.session_checks.setdefault(name, set()).add(check.id)
-        if old is not None and old.service_id != check.service_id:
+        if old is not None and (old.service_id != check.service_id or host_of(old) != host_of(check)):
             self._forget(old)
             old = None
         self.checks[check.id] = check
@@ -122,7 +135,9 @@ class Host(MutableStruct):
             self.failing[check.id] = check
         else:
             self.failing.pop(check.id, None)
-        if regroup:
+        if host_of(check):
+            self.host_checks[check.id] = check
+        elif regroup:
             own = self.checks_of(check.service_id)
             at = bisect_left(own, check.id, key=_id)
             self._keep(check.service_id, (*own[:at], check, *own[at if old is None else at + 1 :]))
@@ -167,6 +182,8 @@ class Host(MutableStruct):
 
     def _forget(self, check: Check) -> None:
         """Remove a check from those of its service."""
+        if self.host_checks.pop(check.id, None) is not None:
+            return
         own = self.checks_of(check.service_id)
         at = bisect_left(own, check.id, key=_id)
         self._keep(check.service_id, own[:at] + own[at + 1 :])

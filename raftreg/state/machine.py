@@ -6,6 +6,7 @@ from functools import partial
 from typing import Any, Final, cast
 
 from raftreg.errors import NewerFormat, Refused
+from raftreg.model.instances import host_of
 from raftreg.state import absence, locks, placement, registration, snapshot, transactions
 from raftreg.state.changes import EVERYTHING, RESET, Applied, Changes
 from raftreg.state.commands import (
@@ -54,6 +55,7 @@ from raftreg.state.tombstones import TOMBSTONES_MAX
 from raftreg.state.wire import decode_entry, decode_request
 from raftreg.structs import FrozenStruct
 from raftreg.versions import (
+    HOST_CHECKS,
     HOSTS,
     INSTANCES,
     MEMBER_GRACE,
@@ -160,7 +162,7 @@ class State(StateTables):
         if removed := self.catalog.sources.removed:
             # Remember which hosts lost instances. An instance that only moved has not departed.
             if self.level >= HOSTS and type(command) not in (Rehome, Move, AbsenceSet):
-                self.departures.record(removed)
+                self.departures.record(removed, with_hosts=self.level >= HOST_CHECKS)
             removed.clear()
         if changes.debris:
             self.garbage.extend(changes.debris)
@@ -177,6 +179,10 @@ class State(StateTables):
     # An old Raft log must replay to the same state, so each change of behaviour applies from its feature level on.
 
     def _register(self, changes: Changes, command: Register) -> bool:
+        match command:
+            case Register(node=None, service=None, checks=[check]) if host_of(check):
+                if host := self.catalog.host(command.node_name):
+                    placement.settle_host_check(self.core, changes, host, check)
         settle = partial(
             placement.settle,
             self.core,
@@ -418,6 +424,8 @@ def _needed_levels(tables: StateTables) -> Iterator[tuple[str, int]]:
     """Yield the contents of a backup that not every release can read, each with its feature level."""
     if any(host.node.extra for host in tables.catalog.hosts.values()):
         yield "nodes and prepared queries", INSTANCES
+    if tables.catalog.host_index.checks:
+        yield "host checks", HOST_CHECKS
     for feature in FEATURES:
         yield from feature.needed_levels(feature.table(tables))
 

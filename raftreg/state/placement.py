@@ -21,11 +21,13 @@ from raftreg.model import (
     Service,
     Session,
 )
+from raftreg.model.instances import check_source, host_of
 from raftreg.model.probe_targets import is_local_check
 from raftreg.state.catalog import Host
 from raftreg.state.catalog_indexes import MARK
 from raftreg.state.changes import Changes, fold
 from raftreg.state.commands import Move, Register, Rehome
+from raftreg.state.host_checks import as_host_check, is_portable, replaced_checks
 from raftreg.state.instance_lookup import (
     drop_superseded,
     ending_of,
@@ -151,11 +153,12 @@ def rehome(core: Core, changes: Changes, command: Rehome, *, marks: bool = False
     if source is None or target is None or source is target:
         return 0
     some = islice((one.id for one in source.listed_services if one.address), MOVED_MAX)
-    return _move_services(core, changes, _with_session_peers(core, source, some), target, marks=marks)
+    services, host_checks = _with_session_peers(core, source, some)
+    return _move_records(core, changes, services, host_checks, target, marks=marks)
 
 
 def move(core: Core, changes: Changes, command: Move, level: int = 0) -> int:
-    """Move the named services and sessions. Return how many moved.
+    """Move the named services, sessions and host checks. Return how many moved.
 
     A session moves by itself only if it depends on nothing but the health of its node.
     """
@@ -171,12 +174,12 @@ def move(core: Core, changes: Changes, command: Move, level: int = 0) -> int:
             if registration_node(source, one) == fold(command.to)
             and not _is_bound(core, source.services[one], target)
         )
-    services = _with_session_peers(core, source, named)
+    services, host_checks = _with_session_peers(core, source, named, command.host_checks or ())
     if level >= LOCAL_INSTANCES and not command.returns:
         services = [service for service in services if not stays_on_member(source, service)]
     if level >= MOVED_NAMES:
         services = [_with_original_id(source, service) for service in services]
-    count = _move_services(core, changes, services, target, marks=True)
+    count = _move_records(core, changes, services, host_checks, target, marks=True)
     health = target.checks.get(SERF_HEALTH)
     is_alive = health is not None and health.status != "critical"
     sessions = [
@@ -197,19 +200,28 @@ def is_movable(session: Session) -> bool:
     return {SERF_HEALTH}.issuperset(session.check_ids())
 
 
-def _move_services(
-    core: Core, changes: Changes, services: Sequence[Service], target: Host, *, marks: bool
+def _move_records(
+    core: Core,
+    changes: Changes,
+    services: Sequence[Service],
+    host_checks: Sequence[Check],
+    target: Host,
+    *,
+    marks: bool,
 ) -> int:
-    """Move services of one node, with their checks and the sessions that depend on those."""
+    """Move services and host checks of one node, with the sessions that depend on them."""
     moved: dict[str, str] = {}
     for service in services:
         name = _strip_suffix(service.id, ending_of(core.catalog.hosts[fold(service.node)], service))
         service_id = _service_id(target, replace(service, id=name), exists=True)
         record = _with_origin(core, service) if marks else service
         moved |= _move(core, changes, record, name, target, service_id)
-    if services:
-        _move_sessions(core, changes, services[0].node, target, moved)
-    return len(services)
+    for check in host_checks:
+        _move_host_check(core, changes, check, target)
+        moved[check.id] = check.id
+    if records := services or host_checks:
+        _move_sessions(core, changes, records[0].node, target, moved)
+    return len(services) + len(host_checks)
 
 
 def _with_origin(core: Core, service: Service) -> Service:
@@ -231,20 +243,57 @@ def _with_original_id(source: Host, service: Service) -> Service:
     return replace(service, extra=extra)
 
 
-def _with_session_peers(core: Core, source: Host, service_ids: Iterable[str]) -> list[Service]:
-    """Return these services, plus those with their own address that share a session with them."""
-    some = dict.fromkeys(service_ids)
-    pending = list(some)
+def _with_session_peers(
+    core: Core, source: Host, service_ids: Iterable[str], check_ids: Iterable[str] = ()
+) -> tuple[list[Service], list[Check]]:
+    """Return these services and host checks, plus those that can move and share a session with them."""
+    services = {service_id: source.services[service_id] for service_id in service_ids}
+    named = filter(None, map(source.checks.get, check_ids))
+    host_checks = {check.id: check for check in named if is_portable(source, check)}
+    pending = [tuple(host_checks.values()), *map(source.checks_of, services)]
     while pending:
-        for check in source.checks_of(pending.pop()):
+        for check in pending.pop():
             for session in core.sessions.leaning_on(source.node.name, check.id):
-                others = (source.checks.get(check_id) for check_id in session.check_ids())
-                for other in others:
-                    service = None if other is None else source.services.get(other.service_id)
-                    if service is not None and service.address and service.id not in some:
-                        some[service.id] = None
-                        pending.append(service.id)
-    return [source.services[key] for key in some]
+                for other in filter(None, map(source.checks.get, session.check_ids())):
+                    service = source.services.get(other.service_id)
+                    if service is not None and service.address and service.id not in services:
+                        services[service.id] = service
+                        pending.append(source.checks_of(service.id))
+                    elif is_portable(source, other) and other.id not in host_checks:
+                        host_checks[other.id] = other
+                        pending.append((other,))
+    return list(services.values()), list(host_checks.values())
+
+
+def settle_host_check(core: Core, changes: Changes, target: Host, check: Check) -> None:
+    """Before a host check is registered, move the records that it replaces to its place, with their sessions.
+
+    So it exists only once, even if two members receive the registration at the same time.
+    """
+    for stored in replaced_checks(core.catalog, check):
+        if (stored.node, stored.id) != (target.node.name, check.id):
+            _move_host_check(core, changes, stored, target)
+            ids = {stored.id: check.id}
+            if stored.node != target.node.name:
+                _move_sessions(core, changes, stored.node, target, ids)
+                continue
+            # Only the ID has changed, so a session keeps its other checks too.
+            for session in list(core.sessions.leaning_on(stored.node, stored.id)):
+                core.sessions.drop(changes, session)
+                core.sessions.put(
+                    changes, replace(session.moved(stored.node, ids), modify_index=changes.index)
+                )
+
+
+def _move_host_check(core: Core, changes: Changes, check: Check, target: Host) -> None:
+    """Store a check as a host check on the target. It keeps its status."""
+    source = core.catalog.hosts[fold(check.node)]
+    since = source.since.get(check.id)
+    core.catalog.drop_check(changes, source, check)
+    moved = check if host_of(check) else as_host_check(check, check_source(check))
+    core.catalog.put_check(changes, target, replace(moved, node=target.node.name, modify_index=changes.index))
+    if since is not None:
+        target.note_since(moved.id, since)
 
 
 def _is_settled(core: Core, host: Host, service: Service, checks: Sequence[Check]) -> bool:

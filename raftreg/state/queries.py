@@ -317,6 +317,20 @@ class ChecksById(FrozenStruct, frozen=True):
         return QueryResult(state.catalog.counters.checks, tuple(host.checks[self.check_id] for host in hosts))
 
 
+class HostInstances(FrozenStruct, frozen=True):
+    """The instances of the application host with a folded address, each with its node."""
+
+    address: str
+
+    def topics(self) -> tuple[Topic, ...]:
+        return (SERVICES, NODES)
+
+    def run(self, state: State) -> QueryResult[tuple[tuple[Node, Service], ...]]:
+        catalog = state.catalog
+        rows = tuple((host.node, service) for host, service in catalog.instances_on(self.address))
+        return QueryResult(max(catalog.counters.services, catalog.counters.nodes), rows)
+
+
 class InstanceById(_NodeQuery, FrozenStruct, frozen=True):
     """One service of a node with the node's checks and its own, or None."""
 
@@ -526,10 +540,14 @@ class ServiceReasons(CacheableQuery, frozen=True):
         return state.catalog.service_index(self.name)
 
     def run(self, state: State) -> QueryResult[Sequence[ReasonsRow]]:
-        parts = [
-            (host.node, host.node_checks, host.since.copy(), state.times, [host.entries[one] for one in ids])
-            for host, ids in state.catalog.instances(self.name)
-        ]
+        catalog = state.catalog
+        parts = []
+        for host, ids in catalog.instances(self.name):
+            inherited = {
+                check.id: check for one in host.inherited.keys() & ids for check in host.inherited[one]
+            }
+            since = host.since | {check.id: catalog.changed_at(check) for check in inherited.values()}
+            parts.append((host.node, host.node_checks, since, state.times, host.health_entries(ids)))
         return QueryResult(self.index(state), Reasons(parts))
 
 

@@ -19,6 +19,7 @@ from raftreg.model import (
     Service,
     moved_from,
 )
+from raftreg.model.instances import OF_HOST, host_of
 from raftreg.state.catalog import NODE_LEVEL, Catalog, Host
 from raftreg.state.changes import Changes, fold
 from raftreg.state.commands import CheckUpdate, Deregister, Register, Rehome
@@ -225,6 +226,9 @@ def put_service(catalog: Catalog, changes: Changes, host: Host, service: Service
 def put_check(catalog: Catalog, changes: Changes, host: Host, check: Check, *, keep_status: bool) -> None:
     """Add or update the check, with the name and tags of its service. An equal record changes nothing."""
     old = host.checks.get(check.id)
+    if old is not None and host_of(old) and check.probe is None and not check.service_id:
+        # An update through the catalog API must not extend a host's check to the whole node.
+        check = replace(check, definition={**(check.definition or {}), OF_HOST: host_of(old)})
     status_source = old if old is not None and keep_status else check
     service = host.services.get(check.service_id)
     check = replace(

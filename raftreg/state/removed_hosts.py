@@ -18,7 +18,7 @@ from raftreg.state.ordered_table import pairs_of
 from raftreg.state.tombstones import as_name, as_text
 from raftreg.structs import FrozenStruct
 
-Kind = Literal["service", "check"]
+Kind = Literal["service", "check", "host"]
 DEPARTURES_MAX: Final = 32_768  # about 6 MB; part of the format, so the same at all nodes
 _DIGEST_BYTES: Final = 12
 _NAME_BYTES_MAX: Final = 255
@@ -55,11 +55,20 @@ class Departures:
         row = self._rows.get(_key(kind, source, given_id)) if self._rows else None
         return None if row is None else Departure(row[:_DIGEST_BYTES], as_text(row[_DIGEST_BYTES:]))
 
-    def record(self, removed: Sequence[Removal]) -> None:
-        """Remember removed records, and forget the oldest entries beyond the limit."""
+    def had_instance_at(self, address: str) -> bool:
+        return self.find("host", address, "") is not None
+
+    def record(self, removed: Sequence[Removal], with_hosts: bool = False) -> None:
+        """Remember removed records, and forget the oldest entries beyond the limit.
+
+        `with_hosts` also remembers the addresses of instances, because a host deregisters them before it leaves.
+        """
         rows = self._rows
         for host, service, check in removed[-_REMOVALS_MAX:]:
-            for key, row in _rows_of(host, service, check):
+            entries = _rows_of(host, service, check)
+            if with_hosts and check is None and service is not None and _may_be_ip(service.address):
+                entries.append((_key("host", place_of(host, service), ""), _digest("")))
+            for key, row in entries:
                 rows.pop(key, None)
                 rows[key] = row
         while len(rows) > self._size_max:

@@ -2,6 +2,7 @@
 
 import * as api from "./api.js";
 import { BUILT_IN_CHECK, BUILT_IN_SERVICE, MEMBER_CHECK, age, badge, clock, dateTime, emptyList, instanceLink, link, name, viewUrl } from "./components.js";
+import { isMaintenanceId } from "./health.js";
 import { icon } from "./icons.js";
 import { html } from "./render.js";
 
@@ -12,7 +13,7 @@ function isNotable(event) {
   if (event.Service === BUILT_IN_SERVICE) return event.CheckID === MEMBER_CHECK;
   // Intentions have events of their own.
   if (event.Kind !== "check") return event.ConfigKind !== "service-intentions";
-  if (event.Action === "delete") return event.CheckID.startsWith(api.MAINTENANCE);
+  if (event.Action === "delete") return isMaintenanceId(event.CheckID);
   return event.Was ? event.Was !== event.Status : event.Status !== "passing";
 }
 
@@ -53,9 +54,11 @@ function describe(t, event, options) {
     case "node":
       return [link("node", event.Node), isDeleted ? t.events.deregistered : t.events.registered];
     case "check": {
-      const subject = event.Service && event.Service !== BUILT_IN_SERVICE ? instance(event.ServiceID) : link("node", event.Node);
+      // The ID of a host's check ends with its address.
+      const machine = event.CheckID.includes("~") ? name(t.onHost(event.CheckID.split("~").at(-1))) : link("node", event.Node);
+      const subject = event.Service && event.Service !== BUILT_IN_SERVICE ? instance(event.ServiceID) : machine;
       if (event.CheckID === MEMBER_CHECK) return [subject, [t.events.changedTo, " ", badge(t, isDeleted ? "passing" : "critical")]];
-      if (event.CheckID.startsWith(api.MAINTENANCE)) return [subject, isDeleted ? t.events.maintenanceEnded : t.events.maintenanceStarted];
+      if (isMaintenanceId(event.CheckID)) return [subject, isDeleted ? t.events.maintenanceEnded : t.events.maintenanceStarted];
       // The default check IDs only repeat the subject.
       const isNamed = event.CheckID !== BUILT_IN_CHECK && event.CheckID !== `service:${event.ServiceID}`;
       return [subject, [t.events.changedTo, " ", badge(t, event.Status), " ", isNamed && html`<bdi class="muted">${event.CheckID}</bdi>`]];
@@ -81,7 +84,7 @@ function item(t, event, options) {
   const author = [event.Who, event.Why].filter(Boolean).join(": ");
   return html`
     <li data-event=${event.Kind}>
-      <span class=${`event-icon ${event.Kind !== "check" ? "" : event.CheckID.startsWith(api.MAINTENANCE) ? "maintenance" : (event.Status ?? "")}`}>${icon(ICONS[event.Kind] ?? "file")}</span>
+      <span class=${`event-icon ${event.Kind !== "check" ? "" : isMaintenanceId(event.CheckID) ? "maintenance" : (event.Status ?? "")}`}>${icon(ICONS[event.Kind] ?? "file")}</span>
       <span class="event-text">${subject} <span>${text}</span> ${author && html`<span>· <bdi>${author}</bdi></span>`}</span>
       ${event.Time && html`<time datetime=${event.Time} title=${dateTime(t, event.Time)}><span class="clock">${clock(t, event.Time)}</span> ${t.ago(age(t, event.Time))}</time>`}
     </li>`;

@@ -14,7 +14,7 @@ export const SYNC_SERVICE = "raftreg-sync";
 export const MEMBER_CHECK = `_member_absent:${BUILT_IN_SERVICE}`;
 
 /** Whether a check counts towards the status of its node. */
-export const isNodeCheck = (check) => !check.ServiceID || check.CheckID === MEMBER_CHECK;
+export const isNodeCheck = (check) => !(check.ServiceID || check.Host) || check.CheckID === MEMBER_CHECK;
 
 /** The worst status in a service summary. */
 export const statusOf = ({ Critical, Warning }) => (Critical ? "critical" : Warning ? "warning" : "passing");
@@ -119,6 +119,7 @@ export const healthBar = (counts) => html`
 export const checkItem = (t, check, state = check.Status) => html`
   <li data-check=${check.CheckID} data-state=${check.Status}>
     ${mark(state, t.statuses[state] ?? state)} ${name(check.Name || check.CheckID)}
+    ${check.Host && html`<span class="chip">${t.onHost(check.Host)}</span>`}
     ${check.Since && html`<span class="muted">${t.since(age(t, check.Since))}</span>`}
     ${Boolean(check.Output?.trim()) && html`<pre class="output" tabindex="0">${check.Output.trim()}</pre>`}
   </li>`;

@@ -58,7 +58,7 @@ export function failingChecks(refresh) {
       const output = (check.Output || check.Notes).trim().split("\n")[0];
       const label = instanceLabel(row.Name, instance.Service.ID);
       const subject = [label.length > LABEL_MAX && instance.Service.Port ? addressOf(instance) : label, others > 0 && t.andOthers(others)].filter(Boolean).join(" ");
-      const text = `${subject}: ${[state !== "maintenance" && (check.Name || check.CheckID), output].filter(Boolean).join(" · ") || t.statuses[state]}`;
+      const text = `${subject}: ${[check.Host && t.onHost(check.Host), state !== "maintenance" && (check.Name || check.CheckID), output].filter(Boolean).join(" · ") || t.statuses[state]}`;
       return html`<span class="reason" title=${text}>${text}</span>`;
     },
   };

@@ -7,7 +7,8 @@ export const HEALTHS = ["down", "degraded", "unverified", "maintenance", "health
 /** The states of an instance, worst first. "unverified" is a passing pod whose Kubernetes sync has failed. */
 export const STATES = ["critical", "warning", "unverified", "maintenance", "passing"];
 
-export const isMaintenance = (check) => check.Status === "critical" && /^_(service_maintenance:|node_maintenance$)/.test(check.CheckID);
+export const isMaintenanceId = (id) => /^_(service_maintenance:|node_maintenance($|~))/.test(id);
+export const isMaintenance = (check) => check.Status === "critical" && isMaintenanceId(check.CheckID);
 
 /** An instance in maintenance is expected to fail its other checks too. */
 export const stateOf = (checks) => (checks.some(isMaintenance) ? "maintenance" : worstStatus(checks));

@@ -4,7 +4,7 @@ import * as api from "./api.js";
 import { BUILT_IN_CHECK, RANK, SYNC_SERVICE, age, badge, button, checkItem, field, hostPort, worstStatus } from "./components.js";
 import { conflictGuard } from "./conflicts.js";
 import { confirm, openForm } from "./dialogs.js";
-import { isMaintenance, stateOf } from "./health.js";
+import { isMaintenance, isMaintenanceId, stateOf } from "./health.js";
 import { html } from "./render.js";
 
 const STRIP_BARS = 30;
@@ -35,7 +35,7 @@ export function healthHistory(checks, events, now, { createIndex, bars = STRIP_B
     for (; next < events.length && Date.parse(events[next].Time) >= start; next++) {
       const { Kind, Action, CheckID, Was, Index } = events[next];
       if (Kind === "service") exists &&= Index !== createIndex;
-      else if (Action === "delete" && CheckID.startsWith(api.MAINTENANCE)) statuses.set(CheckID, "critical");
+      else if (Action === "delete" && isMaintenanceId(CheckID)) statuses.set(CheckID, "critical");
       else if (Was) statuses.set(CheckID, Was);
       else statuses.delete(CheckID);
       seen.push(...current());

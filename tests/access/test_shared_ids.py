@@ -6,7 +6,7 @@ import pytest
 
 from raftreg.duties.checks import CheckDuty
 from raftreg.duties.messages import AGAIN_CALL
-from raftreg.http.message import Request
+from raftreg.http.message import QueryString, Request
 from raftreg.model import Check, Node, Probe, Service
 from raftreg.model.instances import SOURCE
 from raftreg.state.commands import Deregister, Register
@@ -30,8 +30,15 @@ async def register(node, name, address, source, check_id, service_id=""):
 async def call(node, method, path, body=None):
     """The response to a request from HOST with the token."""
     data = b"" if body is None else json.dumps(body).encode()
+    path, _, query = path.partition("?")
     request = Request(
-        method, path, path, headers={"X-Consul-Token": SECRET}, body=data, connection=Line(HOST, "10.0.0.1")
+        method,
+        path,
+        path,
+        QueryString.parse(query),
+        headers={"X-Consul-Token": SECRET},
+        body=data,
+        connection=Line(HOST, "10.0.0.1"),
     )
     return await node.answer(request)
 

@@ -89,14 +89,15 @@ def test_hint_is_logged_once_per_client_and_cause(
 ) -> None:
     monkeypatch.setattr(hints, "LOGGED_MAX", 3)
     caplog.set_level(logging.INFO)
+    check = {"TTL": "1m"}  # leaves the missing address as the only cause
 
     async def scenario(trio: Trio) -> None:
         for client in ("10.7.7.1", "10.7.7.2", "10.7.7.1"):
-            for body in ({"Name": "a"}, {"Name": "b"}):
+            for body in ({"Name": "a", "Check": check}, {"Name": "b", "Check": check}):
                 assert HINT in (await trio.put("a", SERVICE, body, client=client)).headers
         assert ["10.7.7.1", "10.7.7.2"] == clients()
         for number in (3, 4, 1):
-            await trio.put("a", SERVICE, {"Name": "a"}, client=f"10.7.7.{number}")
+            await trio.put("a", SERVICE, {"Name": "a", "Check": check}, client=f"10.7.7.{number}")
         assert ["10.7.7.3", "10.7.7.4", "10.7.7.1"] == clients()[2:]
 
     def clients() -> list[str]:

@@ -182,6 +182,7 @@ def check_services(caller):
     caller.put("/v1/agent/service/register", service | {"Check": {"TTL": "10m"}})
     session = caller.put("/v1/session/create", {"Name": "nightly", "TTL": "10m"})["ID"]
     caller.put(f"/v1/kv/locks/report?acquire={session}")
+    caller.check("setHostMaintenance")
     for name in ("setWeight", "listServices", "explainService", "listTargets", "listLocks", "listSessions"):
         assert caller.check(name)
     assert caller.check("getDoctor", {"findings": True})["Critical"]

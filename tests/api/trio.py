@@ -77,6 +77,7 @@ class Trio:
         *,
         client: str = "127.0.0.1",
         forwarded_for: str = "",
+        host: str = "",
     ) -> Reply:
         """Send a request from an address to a node."""
         context = self.contexts[node]
@@ -84,6 +85,8 @@ class Trio:
         data = b"" if body is None else json.dumps(body).encode()
         line = Line(client, "127.0.0.1" if client.startswith("127.") else context.advertise_address)
         headers = {"X-Forwarded-For": forwarded_for} if forwarded_for else {}
+        if host:
+            headers["Host"] = host
         request = Request(
             method, decode_percent(path), path, QueryString.parse(query), headers, data, connection=line
         )

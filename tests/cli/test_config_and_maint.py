@@ -88,3 +88,25 @@ def test_maintenance_takes_an_instance_out_and_shows_the_reason(cli):
         cli.output("services", "find", "web", "--passing")
     assert 'no such instance "nothing"' in cli.failure("maint", "--enable", "--service", "nothing")
     assert 2 == cli.run("maint", "--reason", "forgot --enable").exit_code
+
+
+def test_maintenance_of_a_host_leaves_other_hosts_alone(cli):
+    for address in ("10.7.0.1", "10.7.0.2"):
+        cli.output("services", "register", "fleet", "--id", address, "--address", address, "--port", "80")
+    assert "drained 1 instance on 1 host" in cli.output("maint", "--enable", "--host", "10.7.0.1")
+    assert ["10.7.0.1"] == [row["Host"] for row in json.loads(cli.output("maint", "--host", "--json"))]
+    assert "of host 10.7.0.1" in cli.run("explain", "fleet").stdout
+    counts = {row["Name"]: row for row in json.loads(cli.output("services", "--json"))}
+    assert 1 == counts["fleet"]["Passing"]
+    cli.output("maint", "--disable", "--host", "10.7.0.1")
+    assert [] == json.loads(cli.output("maint", "--host", "--json"))
+
+
+def test_maintenance_says_what_it_applies_to(cli):
+    assert "no instances at 10.7.0.9" in cli.output("maint", "--disable", "--host", "10.7.0.9")
+    assert "for host 127.0.0.1" in cli.output("maint", "--host", "--disable")
+    assert "without a port" in cli.failure("maint", "--enable", "--host", "10.7.0.1:80")
+    assert 'no such node "other"' in cli.failure("maint", "--enable", "--node", "other")
+    (member,) = json.loads(cli.output("members", "--json"))
+    assert f"for node {member['Name']}" in cli.output("maint", "--disable", "--node", member["Name"])
+    assert 2 == cli.run("maint", "--enable", "--host", "--service", "web").exit_code

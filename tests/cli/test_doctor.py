@@ -109,6 +109,12 @@ FAULTS = {
     ),
     "unreachable-targets": ("warning", planted(Unreachable={"Checks": 2, "Services": ["db"]})),
     "overloaded": ("warning", planted(Shed={"Requests": 7, "SecondsAgo": 30.0})),
+    "unwatched": ("note", planted(Hosts={"Unchecked": {"Count": 2, "Names": ["web"]}})),
+    "member-drains-hosts": ("note", planted(Hosts={"DrainedByMember": {"Count": 2, "Names": ["n1"]}})),
+    "host-without-instances": (
+        "note",
+        planted(Hosts={"WithoutInstances": {"Count": 1, "Names": ["10.0.0.7"]}}),
+    ),
     "mesh-open": ("warning", planted(MeshOpen=True)),
     "busy": ("warning", planted(LateSeconds=0.2)),
     "mesh-not-enforcing": ("warning", planted(XDS={"NotEnforcing": ["web"]})),

@@ -7,6 +7,7 @@ import pytest
 from raftreg.duties.rollouts import RolloutDuty
 from raftreg.model import SERF_HEALTH, Check, Service
 from raftreg.state.commands import CheckUpdate, Deregister, Register, Rehome
+from raftreg.state.host_checks import as_host_check
 from tests.asynchronous import async_test
 from tests.configuration.center import run
 
@@ -183,7 +184,14 @@ async def test_steps_keep_their_instances_and_a_new_leader_restarts_the_timer(ce
     assert ("promoted", NEW) == ((await state_of(center, rollout))[0], await center.values())
 
 
-@pytest.mark.parametrize("fault", [CheckUpdate("c", "w2", "critical", ""), Deregister("c", "w2")])
+@pytest.mark.parametrize(
+    "fault",
+    [
+        CheckUpdate("c", "w2", "critical", ""),
+        Deregister("c", "w2"),
+        Register("b", checks=(as_host_check(Check("b", "disk", "disk"), "192.0.2.2"),)),
+    ],
+)
 @async_test(run)
 async def test_an_unhealthy_instance_holds_the_step_and_aborts_after_the_grace(center, *, fault, monkeypatch):
     await prepare(center)

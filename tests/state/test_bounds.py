@@ -180,8 +180,9 @@ BOUNDS: dict[str, Bound] = {
     "roll back tree deletions": Bound(_txn(*[_kv("delete-tree", "tree/")] * 127, _FAILS), OPERATIONS),
     "roll back a wide node's deletion": Bound(_txn(TxnOperation("delete", node=_node("wide")), _FAILS), 3),
     "roll back the end of sessions": Bound(_txn(TxnOperation("delete", node=_node("locks")), _FAILS), 3),
+    # Each new address also moves the node in the index of hosts.
     "change a wide node repeatedly": Bound(
-        _txn(*[TxnOperation("set", node=_node("wide", str(n))) for n in range(OPERATIONS)]), 2 * OPERATIONS
+        _txn(*[TxnOperation("set", node=_node("wide", str(n))) for n in range(OPERATIONS)]), 3 * OPERATIONS
     ),
     "delete many nodes": Bound(
         _txn(*[TxnOperation("delete", node=_node(f"n{n}")) for n in range(OPERATIONS)]), 3 * OPERATIONS

@@ -177,3 +177,18 @@ def test_a_lock_is_released_and_its_session_destroyed(page: Page, registry: Regi
     assert "Session" not in registry.entry("job")
     _confirm(page, "button[name=destroy]")
     assert [] == registry.get("/v1/session/list")
+
+
+def test_drained_host_is_named_with_its_reason(page: Page, registry: RegistryClient):
+    for number in (1, 2):
+        registry.register("fleet", number=number, Address=f"10.7.0.{number}")
+    page.goto("/ui/service?name=fleet")
+    registry.put("/v1/raftreg/maintenance?enable=true&host=10.7.0.1&reason=reboot", b"")
+    expect(page.locator("[data-instance=fleet-1]").first).to_contain_text("Maintenance", ignore_case=True)
+    page.goto("/ui/instance?service=fleet&node=host&id=fleet-1")
+    check = page.locator("[data-check^=_node_maintenance]")
+    expect(check).to_contain_text("host 10.7.0.1")
+    expect(check).to_contain_text("reboot")
+    page.goto("/ui/node?name=host")
+    expect(page.locator("[data-instance=fleet-1]")).to_have_attribute("data-state", "maintenance")
+    expect(page.locator("[data-instance=fleet-2]")).to_have_attribute("data-state", "passing")

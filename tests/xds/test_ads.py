@@ -14,7 +14,9 @@ from grpclib.exceptions import GRPCError
 from raftreg.access import AclResolver
 from raftreg.formats.addresses import Address
 from raftreg.http import grpc_listener
+from raftreg.state.commands import LevelRaise
 from raftreg.state.features.acl import TokenDelete
+from raftreg.versions import HOST_CHECKS
 from raftreg.xds import ads
 from raftreg.xds.ads import AdsServer
 from raftreg.xds.envoy import ALL_TYPE_URLS, TYPE_URLS
@@ -295,3 +297,20 @@ def test_grpc_and_rest_deliver_the_same_routes():
     (expected,) = resources(made(Traffic(rows)), "routes").values()
     del expected["@type"]
     assert json_format.ParseDict(expected, route_pb2.RouteConfiguration()) == found
+
+
+@async_test(run)
+async def test_drained_host_leaves_the_endpoints(node: Node, *, port):
+    await node.registry.write(LevelRaise(HOST_CHECKS))
+    for address in ("10.1.1.1", "10.1.1.2"):
+        await node.put(
+            "/v1/agent/service/register", {"Name": "web", "ID": address, "Address": address, "Port": 80}
+        )
+    async with connected(node, port) as envoy:
+        await envoy.ask("endpoints", "web")
+        _, nonce = await envoy.next("endpoints")
+        await envoy.ask("endpoints", "web", nonce=nonce)
+        await node.put("/v1/raftreg/maintenance?enable=true&host=10.1.1.1")
+        (endpoints,), _ = await envoy.next("endpoints")
+    assert b"10.1.1.1" not in endpoints
+    assert b"10.1.1.2" in endpoints

@@ -2,9 +2,13 @@
 
 from typing import Final, cast
 
+from raftreg.agent.hosts import has_host_check
 from raftreg.agent.registration import catch_up
+from raftreg.api.callers import HttpCaller
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.records import find_check
+from raftreg.api.endpoints.agent.remote_registrations import expects_local_agent
+from raftreg.api.endpoints.agent.scope import is_from_member
 from raftreg.api.endpoints.catalog import required
 from raftreg.api.registry_calls import read, write
 from raftreg.api.request_options import check_datacenter, parse_options
@@ -19,6 +23,7 @@ from raftreg.formats.json_text import parse_json
 from raftreg.http.message import Request, Response
 from raftreg.model import SERF_HEALTH, Behavior, Session
 from raftreg.state.commands import Ok, SessionCreate, SessionDestroy
+from raftreg.state.host_checks import outlives_host
 from raftreg.state.locks import lookup_error
 from raftreg.state.queries import NodeSessions, SessionById, Sessions
 
@@ -61,8 +66,26 @@ async def create(context: ApiContext, request: Request) -> Response:
     lock_delay_ns = _lock_delay_ns(body.get("LockDelay"))
     check_datacenter(context, request.query.get("dc"))
     session = _session(context, body, lock_delay_ns)
-    written = await _create(context, request, session, has_node="Node" in body)
-    return written_response(Ok(written.index, {"ID": written.value}))
+    has_node = "Node" in body and not await _names_host_check(context, request, session)
+    written = await _create(context, request, session, has_node=has_node)
+    response = written_response(Ok(written.index, {"ID": written.value}))
+    if (
+        outlives_host(session)
+        and expects_local_agent(context, request)
+        and not is_from_member(context, request)
+    ):
+        text = "this session has no TTL and no check of its own, so it keeps its locks if its host dies: give it a TTL"
+        context.hints.give(request, response, "no session TTL", text)
+    return response
+
+
+async def _names_host_check(context: ApiContext, request: Request, session: Session) -> bool:
+    """Return whether a host names this node as its agent, and one of its own checks, which any member may store."""
+    names = set(session.check_ids()) - {SERF_HEALTH}
+    if not names or session.node.lower() != context.node_name.lower():
+        return False
+    await catch_up(context)
+    return any(has_host_check(HttpCaller(context, request), name) for name in names)
 
 
 async def _create(context: ApiContext, request: Request, session: Session, *, has_node: bool) -> Ok:

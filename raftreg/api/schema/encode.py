@@ -11,7 +11,7 @@ from raftreg.api.schema.proxy import proxy_json
 from raftreg.formats.durations import format_duration, parse_duration
 from raftreg.formats.url_passwords import hide_password
 from raftreg.model import BESIDE_DEFINITION, Check, Node, PreparedQuery, RemoteNode, Service, Session, Weights
-from raftreg.model.instances import fair_weights
+from raftreg.model.instances import OF_HOST, fair_weights
 
 Json = dict[str, object]
 _NO_EXTRA: Mapping[str, object] = {}
@@ -107,6 +107,9 @@ def check_json(check: Check) -> Json:
         interval = _duration(check.probe.interval_s)
         timeout = _duration(check.probe.timeout_s)
     beside = {name: definition.pop(name) for name in BESIDE_DEFINITION if name in definition}
+    if check.definition and OF_HOST in check.definition:
+        definition.pop(OF_HOST, None)
+        beside["Host"] = check.definition[OF_HOST]
     return {
         "Node": check.node,
         "CheckID": check.id,

@@ -122,8 +122,9 @@ def _print_instance(instance: dict[str, Any]) -> None:
         table.say(f"    not deregistered while node {node}, through which it was registered, is down")
     for reason in instance["Reasons"]:
         since = f" since {reason['Since']}" if reason["Since"] else ""
+        host = f" of host {reason['Host']}" if "Host" in reason else ""
         table.say(
-            f"    {reason['Name'] or reason['CheckID']} is {reason['Status']}{since} ({reason['Cause']})"
+            f"    {reason['Name'] or reason['CheckID']}{host} is {reason['Status']}{since} ({reason['Cause']})"
         )
         message = " ".join(reason["Output"].split())
         if message:

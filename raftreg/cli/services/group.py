@@ -183,14 +183,17 @@ services.add_command(wait)
 
 
 def _statuses(client: Client, parameters: dict[str, object]) -> Iterator[tuple[str, str]]:
-    """Yield the service and status of each instance. Needs one request per node, or with `--dc '*'` per service."""
-    if client.datacenter == "*":
+    """Yield the service and status of each instance. Needs one request per node, or else per service."""
+    is_everywhere = client.datacenter == "*"
+    all_checks = [] if is_everywhere else client.get("/v1/health/state/any", parameters).rows()
+    # Only a lookup shows to which instances a host's check applies.
+    if is_everywhere or any("Host" in check and check["Status"] != "passing" for check in all_checks):
         for name in client.get("/v1/catalog/services", parameters).table():
             for instance in client.get(f"/v1/health/service/{name}", parameters).rows():
                 yield name, _worst(instance["Checks"])
         return
     checks = defaultdict(list)
-    for check in client.get("/v1/health/state/any", parameters).rows():
+    for check in all_checks:
         checks[check["Node"], check["ServiceID"]].append(check)
     for node in client.get("/v1/catalog/nodes", parameters).rows():
         name = node["Node"]
@@ -376,7 +379,9 @@ def _reject_duplicates(definitions: list[tuple[str, str, dict[str, Any]]]) -> No
 def _register(client: Client, kind: str, definition: dict[str, Any]) -> None:
     """Register a service or a standalone check."""
     client = client.with_default_token(definition.pop("Token", ""))
-    response = client.put(f"/v1/agent/{kind}/register", definition)
+    # In an agent's file, a check without a service concerns this host, whichever address reaches the node.
+    parameters = {"sender": "host"} if kind == "check" else None
+    response = client.put(f"/v1/agent/{kind}/register", definition, parameters)
     verb = "replaced" if response.headers.get("x-raftreg-replaced") == "true" else "registered"
     table.say(f"{verb} {'check ' if kind == 'check' else ''}{definition_id(definition)}")
     if "x-raftreg-hint" in response.headers:

@@ -6,6 +6,7 @@ from typing import Final
 from raftreg.errors import Refused
 from raftreg.model import SERF_HEALTH, Check
 from raftreg.model.acl import AclRole, AclToken, identity_rules
+from raftreg.model.instances import host_of
 from raftreg.state import State
 from raftreg.state.cascades import cascaded_records
 from raftreg.state.catalog import Catalog
@@ -17,6 +18,7 @@ from raftreg.state.transactions import check_work
 CASCADE_MAX: Final = 2048  # services and checks, at about 25 µs each
 SERVICE_CHECKS_MAX: Final = 1024
 NODE_CHECKS_MAX: Final = 10_000  # node-level checks only
+HOST_CHECKS_MAX: Final = 256  # lookups repeat them for each of the host's instances
 RULES_BYTES_MAX: Final = 128 * 1024  # of one token or role; they are merged in one event loop iteration
 MAINTENANCE: Final = ("_node_maintenance", "_service_maintenance:")  # prefixes of check IDs
 
@@ -64,6 +66,10 @@ def _check_counts(catalog: Catalog, checks: Iterable[tuple[str, Check]]) -> None
         old = host.checks.get(check.id)
         if old is not None and old.service_id == check.service_id:
             continue
+        if len(catalog.host_index.checks.get(host_of(check), ())) >= HOST_CHECKS_MAX:
+            raise Refused(
+                413, f"Too many checks for one host (limit: {HOST_CHECKS_MAX}). Deregister some first."
+            )
         count = added[node, check.service_id] = added.get((node, check.service_id), 0) + 1
         is_node_check = check.service_id == NODE_LEVEL
         limit = NODE_CHECKS_MAX if is_node_check else SERVICE_CHECKS_MAX

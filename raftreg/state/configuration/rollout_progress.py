@@ -58,7 +58,7 @@ def progress_of(state: StateTables, rollout: Rollout, name: str) -> TargetProgre
     changes = []
     for host, record_id in records:
         _, record, checks = host.instance(record_id)
-        changes += [record.create_index, *[host.since.get(check.id, 0) for check in checks]]
+        changes += [record.create_index, *map(catalog.changed_at, checks)]
     return TargetProgress(target, health, not missing, problem, tuple(changes))
 
 
@@ -125,4 +125,4 @@ def _is_from_outage(catalog: Catalog, host: Host, service: Service, check: Check
     if check.probe is None or check.probe.kind != "ttl" or not mark_of(check, SILENT_SINCE):
         return False
     outage = outage_of(catalog, registration_node(host, service.id))
-    return outage is not None and outage.explains(check, host.since.get(check.id, 0))
+    return outage is not None and outage.explains(check, catalog.changed_at(check))

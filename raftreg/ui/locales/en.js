@@ -104,6 +104,7 @@ export default {
   minute: (count) => `${count} min`,
   hour: (count) => `${count} h`,
   day: (count) => `${plural(count, "day")}`,
+  onHost: (address) => `host ${address}`,
   since: (age) => `for ${age}`,
   ago: (age) => `${age} ago`,
   ms: (value) => (value === null ? "–" : `${number(Math.round(value * 10) / 10)} ms`),

@@ -105,6 +105,7 @@ export default {
   minute: (count) => `${count} 分钟`,
   hour: (count) => `${count} 小时`,
   day: (count) => `${count} 天`,
+  onHost: (address) => `主机 ${address}`,
   since: (age) => `已持续 ${age}`,
   ago: (age) => `${age}前`,
   ms: (value) => (value === null ? "–" : `${number(Math.round(value * 10) / 10)} ms`),

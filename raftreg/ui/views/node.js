@@ -34,11 +34,23 @@ export function node(app) {
     return explained?.Instances?.some((one) => one.Node === record.Node.Node && one.Verdict === "unknown");
   }
 
+  /** Any member may store a host's checks, and only a lookup shows to which instances they apply. */
+  async function failingHostChecks() {
+    const lists = await Promise.all(["critical", "warning"].map((status) => api.checksWithStatus(status)));
+    if (!lists.some(({ value }) => value.some((check) => check.Host && !check.ServiceID))) return [];
+    const unhealthy = (await api.services()).value.filter((row) => row.Critical + row.Warning > 0 && row.Nodes.includes(record.Node.Node));
+    const instances = (await Promise.all(unhealthy.map((row) => api.unhealthyInstances(row.Name)))).flat();
+    return instances
+      .filter(({ Node }) => Node.Node === record.Node.Node)
+      .flatMap(({ Service, Checks }) => Checks.filter((check) => check.Host && check.Status !== "passing").map((check) => ({ ...check, ServiceID: Service.ID })));
+  }
+
   async function load() {
     const [listed, health] = await Promise.all([api.nodeServices(nodeName), api.nodeChecks(nodeName)]);
     record = listed.value?.Node ? listed.value : null;
     checks = health.value ?? [];
-    const failing = checks.filter((one) => one.Status !== "passing");
+    const failing = checks.filter((one) => one.Status !== "passing" && (one.ServiceID || !one.Host));
+    if (record) failing.push(...(await failingHostChecks()));
     const isUnverified = await hasFailedSync(record?.Services ?? [], failing);
     const statusOf = (service) => {
       const status = stateOf(failing.filter((one) => one.ServiceID === service.ID || !one.ServiceID));

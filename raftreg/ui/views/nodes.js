@@ -19,7 +19,7 @@ export function nodes(app) {
   const checksOf = (node) => failing.get(node.Node) ?? [];
   // As in the node's own view, the checks of its services do not count towards its status.
   const statusOf = (node) => (membership.hasFailed(node.Node) ? "critical" : stateOf(checksOf(node).filter(isNodeCheck)));
-  const failuresOf = (node) => checksOf(node).filter((check) => !isMaintenance(check));
+  const failuresOf = (node) => checksOf(node).filter((check) => !check.Host && !isMaintenance(check));
   const severity = (node) => STATES.indexOf(statusOf(node)) * 3 + RANK[worstStatus(failuresOf(node))];
   const columns = [
     { id: "name", label: t.node, class: "col-name", by: keyOf },

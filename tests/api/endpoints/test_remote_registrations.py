@@ -54,7 +54,9 @@ async def test_missing_service_address_defaults_to_the_client_address(
 
 @async_test(run)
 async def test_explicit_address_or_register_address_setting_wins(trio: Trio) -> None:
-    reply = await trio.put("a", SERVICE, {"Name": "web", "Address": "web.example"}, client=CLIENT)
+    reply = await trio.put(
+        "a", SERVICE, {"Name": "web", "Address": "web.example", "Check": {"TTL": "1m"}}, client=CLIENT
+    )
     assert (HINT in reply.headers, [("web", "web.example", 0)]) == (False, await trio.instances("web"))
     trio.contexts["b"] = replace(trio.contexts["b"], register_address="node")
     reply = await trio.put("b", SERVICE, TUTORIAL | {"Name": "api"}, client=CLIENT)

@@ -6,9 +6,10 @@ from msgspec.structs import replace
 
 from raftreg.agent import registration as agent
 from raftreg.agent.heartbeats import heartbeat, truncate_output
-from raftreg.agent.lookup import unknown_check, vet_check
+from raftreg.agent.hosts import has_host_check, place_host_check
+from raftreg.agent.lookup import is_loopback_alias, unknown_check, vet_check
 from raftreg.agent.registration import catch_up, read_barrier, remove_check
-from raftreg.api.callers import HttpCaller
+from raftreg.api.callers import HttpCaller, is_remote, source_address
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.check_restrictions import refuse_unprobed
 from raftreg.api.endpoints.agent.host_view import visible_checks
@@ -22,22 +23,25 @@ from raftreg.api.endpoints.agent.remote_registrations import (
     registering_client,
     with_source,
 )
+from raftreg.api.endpoints.agent.scope import requesting_host
 from raftreg.api.endpoints.catalog import filtered_item, row_filter
 from raftreg.api.filter import FILTER_REFUSED, Filter, FilterError, FilterSyntaxError, selectors
+from raftreg.api.hints import quoted
 from raftreg.api.request_options import RequestOptions, parse_options
 from raftreg.api.responses import empty_response, local_rows_response
 from raftreg.api.schema.agent import CHECK_DEFINITION, CHECK_UPDATE, STATUSES, check_of
 from raftreg.api.schema.decode import decode_body
 from raftreg.api.schema.encode import agent_check_json
-from raftreg.checks.localhost import targets_localhost
+from raftreg.checks.localhost import aimed_at, targets_localhost
 from raftreg.errors import Refused
 from raftreg.http.connection import heartbeat_interval_s
 from raftreg.http.large_json import OBJECT
 from raftreg.http.message import Request, Response
-from raftreg.model import Check, Service
-from raftreg.model.instances import check_source, service_source
+from raftreg.model import SERF_HEALTH, Check, Service
+from raftreg.model.instances import check_source, host_of, service_source
 from raftreg.state.catalog_indexes import MARK
 from raftreg.state.host import Host
+from raftreg.state.host_checks import as_host_check
 
 
 async def get_checks(context: ApiContext, request: Request) -> Response:
@@ -68,7 +72,7 @@ def _check_filter(context: ApiContext, options: RequestOptions, *, is_used: bool
 
 
 async def register(context: ApiContext, request: Request) -> Response:
-    """PUT /v1/agent/check/register: register a check of this node, or of a service on any node."""
+    """PUT /v1/agent/check/register: register a check of a service, of the sender's host or of this node."""
     body = decode_body(request.body, CHECK_DEFINITION)
     check = check_of(body, context.node_name)
     refuse_unprobed(context, request, (check,))
@@ -85,13 +89,36 @@ async def register(context: ApiContext, request: Request) -> Response:
         check = written
     else:
         await catch_up(context)
-        check = _node_check(context, with_source(context, request, check, None))
+        check = _machine_check(context, request, with_source(context, request, check, None))
         await agent.write_check(HttpCaller(context, request), check, sets_status=sets_status)
     response = empty_response()
-    if not check.service_id and expects_local_agent(context, request):
+    if not check.service_id and not host_of(check) and expects_local_agent(context, request):
         hint_at_node_check(context, request, response)
     hint_at_checks(context, request, response, (body,), (check,))
     return response
+
+
+def _machine_check(context: ApiContext, request: Request, check: Check) -> Check:
+    """Return a check without a service as it is stored: for the sender's host, or for this node."""
+    address = requesting_host(context, request)
+    if not has_host_check(HttpCaller(context, request), check.id):
+        return _host_check(context, request, check, address) if address else _node_check(context, check)
+    # A second check with this ID would get none of the sender's heartbeats.
+    if "node" in request.query:
+        raise Refused(409, f"This host has a check {quoted(check.id)}. Deregister it, or choose another ID.")
+    return _host_check(context, request, check, source_address(context, request))
+
+
+def _host_check(context: ApiContext, request: Request, check: Check, address: str) -> Check:
+    """Return the check as a host check, on the member that is to store it."""
+    if check.id == SERF_HEALTH:
+        return check  # The registration rejects this ID.
+    check = as_host_check(check, address)
+    if is_remote(context, request) or is_loopback_alias(address):
+        if check.type == "script":
+            raise Refused(400, "Invalid check: a node cannot run a script on another host. Use a TTL check.")
+        check = aimed_at(check, address)
+    return place_host_check(context, check)
 
 
 def _node_check(context: ApiContext, check: Check) -> Check:

@@ -14,11 +14,13 @@ from raftreg.errors import Refused
 from raftreg.http.message import Request, Response, encode_path
 from raftreg.model import SERF_HEALTH, Check
 from raftreg.model.instances import (
-    NODE_MAINTENANCE,
     NOMAD_PREFIX,
     SERVICE_MAINTENANCE,
     Instance,
+    host_of,
+    is_machine_maintenance,
     service_source,
+    without_origin,
 )
 from raftreg.runtime.event_loop import paced
 from raftreg.state.catalog_indexes import MARK
@@ -113,7 +115,7 @@ def aggregated_status(checks: Iterable[Check]) -> str:
     """Return the worst status among the checks, ignoring serfHealth. Maintenance ranks worse than critical."""
     worst = 0
     for check in checks:
-        if check.id == NODE_MAINTENANCE or check.id.startswith(SERVICE_MAINTENANCE):
+        if is_machine_maintenance(check.id) or check.id.startswith(SERVICE_MAINTENANCE):
             return "maintenance"
         if check.id != SERF_HEALTH:
             status = check.status if check.status in _SEVERITY else "critical"
@@ -123,7 +125,12 @@ def aggregated_status(checks: Iterable[Check]) -> str:
 
 def _health_json(context: ApiContext, instance: Instance, *, use_given_ids: bool) -> Json:
     node, service, checks = instance
-    checks = tuple(map(context.check_outputs.newest, checks))
+    checks = tuple(
+        without_origin(check, node.name)
+        if host_of(check) and not context.registry.has_permission("node", "read", check.node)
+        else context.check_outputs.newest(check)
+        for check in checks
+    )
     if use_given_ids:
         _, service, checks = with_given_ids(context, (node, service, checks))
     return {

@@ -18,7 +18,7 @@ from raftreg.api.callers import is_remote, source_address, source_of_connection
 from raftreg.api.context import ApiContext
 from raftreg.http.message import Request
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, Node, Service
-from raftreg.model.instances import NOMAD_PREFIX, Instance, check_source, service_source
+from raftreg.model.instances import NOMAD_PREFIX, Instance, check_source, host_of, service_source
 from raftreg.registry import ReadResult
 from raftreg.runtime.event_loop import paced
 from raftreg.state.catalog import Catalog, Host
@@ -174,7 +174,7 @@ def _with_ids(check: Check, check_id: str, service_id: str) -> Check:
 async def own_instances(context: ApiContext, source: str, name: str) -> list[Instance]:
     """Return the instances of a service that a host registered, by node and ID."""
     found = [
-        (host.node, service, host.node_checks + checks)
+        (host.node, service, host.node_checks + host.inherited.get(service.id, ()) + checks)
         async for host, (service, checks) in paced(_entries(context, source, with_node=False), _BATCH)
         if service.name == name
     ]
@@ -189,10 +189,16 @@ def with_given_ids(context: ApiContext, instance: Instance) -> Instance:
         return instance
     given = _with_given_id(host, service)
     rows = [
-        _with_ids(check, given_check_id(host, service, check), given.id) if check.service_id else check
+        _with_ids(check, given_check_id(host, service, check), given.id)
+        if check.service_id
+        else _as_given(host, check)
         for check in checks
     ]
     return node, given, tuple(rows)
+
+
+def _as_given(host: Host, check: Check) -> Check:
+    return replace(check, id=given_check_id(host, None, check)) if host_of(check) else check
 
 
 def checks_for_host(

@@ -13,6 +13,7 @@ from raftreg.access.preconditions import write_step
 from raftreg.access.resolver import KINDS
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.records import mark_filtered
+from raftreg.api.endpoints.agent.scope import is_from_member, requesting_host, with_member_hint
 from raftreg.api.filter import compile_filter, selectors
 from raftreg.api.member_ids import member_uuid
 from raftreg.api.request_options import parse_options
@@ -20,10 +21,12 @@ from raftreg.api.responses import empty_response, json_response
 from raftreg.api.schema.acl import decoded
 from raftreg.api.schema.decode import STRING, Object
 from raftreg.api.schema.encode import Json
+from raftreg.duties.moves import HOST_CHECKS_AT_ONCE
 from raftreg.errors import Refused
 from raftreg.formats.addresses import Address, parse_address
 from raftreg.http.message import Request, Response, text_response
 from raftreg.model import ACL_META, HTTP_META, SERVER_SERVICE
+from raftreg.model.instances import host_of
 from raftreg.registry import MemberChangeRequest, PeerStatus, Status, is_silent
 from raftreg.runtime.event_loop import wait_for_slot
 from raftreg.runtime.logs import Tap
@@ -43,6 +46,15 @@ async def put_leave(context: ApiContext, request: Request) -> Response:
 
     A leader transfers leadership first. The only node of a cluster just shuts down.
     """
+    if not is_from_member(context, request):
+        # The sender's instances may have been registered through another node a moment ago.
+        await context.registry.try_catch_up()
+    if requesting_host(context, request) and not is_from_member(context, request):
+        raise Refused(
+            409,
+            "This host has no agent that could leave. To drain its instances, run `raftreg maint --enable --host`. "
+            f"To remove this node from the cluster, run `raftreg operator raft remove {context.node_name}`.",
+        )
     if context.end is None:
         raise Refused(501, "leave is not supported here: stop the process with SIGTERM")
     status = context.registry.consensus.status()
@@ -63,7 +75,7 @@ async def put_join(context: ApiContext, request: Request) -> Response:
     }
     if status.cluster_id or status.role != "starting":
         if request.rest in members:
-            return empty_response()
+            return with_member_hint(context, request, empty_response())
         raise Refused(
             500,
             f"{context.node_name} belongs to cluster {status.cluster_id or 'of its own, in memory'} and "
@@ -71,7 +83,7 @@ async def put_join(context: ApiContext, request: Request) -> Response:
             "then run `raftreg operator raft add NAME`.",
         )
     context.registry.consensus.join(_raft_address(request.rest))
-    return empty_response()
+    return with_member_hint(context, request, empty_response())
 
 
 def _raft_address(text: str) -> tuple[str, int]:
@@ -116,9 +128,20 @@ async def _forget(context: ApiContext, name: str, status: Status) -> bool:
         if node.name.lower() == name.lower() and HTTP_META in (service.meta or {}):
             needed = RequiredPermission("operator", "write", "")
             await _move_instances(context, node.name, status, needed)
+            await _move_host_checks(context, node.name, status, needed)
             await write_step(context.registry, Deregister(node.name), needed)
             return True
     return False
+
+
+async def _move_host_checks(
+    context: ApiContext, source: str, status: Status, needed: RequiredPermission
+) -> None:
+    rows = context.registry.whole.local(NodeChecks(source)).value
+    ids = tuple(check.id for _, check in rows if host_of(check))
+    for begin in range(0, len(ids), HOST_CHECKS_AT_ONCE):
+        batch = ids[begin : begin + HOST_CHECKS_AT_ONCE]
+        await write_step(context.registry, Move(source, status.name, host_checks=batch), needed)
 
 
 async def _move_instances(
@@ -461,7 +484,8 @@ async def get_metrics(context: ApiContext, request: Request) -> Response:
 async def put_reload(context: ApiContext, request: Request) -> Response:
     """PUT /v1/agent/reload: reload certificates, keys, tokens and settings. A 500 lists what was rejected."""
     refusals = await context.reload("requested over HTTP") if context.reload is not None else ()
-    return text_response(500, "; ".join(refusals)) if refusals else empty_response()
+    response = text_response(500, "; ".join(refusals)) if refusals else empty_response()
+    return with_member_hint(context, request, response)
 
 
 async def put_token(context: ApiContext, request: Request) -> Response:
@@ -474,4 +498,4 @@ async def put_token(context: ApiContext, request: Request) -> Response:
     secret = str(decoded(request, _TOKEN, "Token").get("Token", ""))
     await asyncio.to_thread(access.tokens.set, KINDS[request.rest], secret)
     access.forget()
-    return empty_response()
+    return with_member_hint(context, request, empty_response())

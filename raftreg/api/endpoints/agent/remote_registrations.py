@@ -122,7 +122,7 @@ def hint_at_node_check(context: ApiContext, request: Request, response: Response
     """Add a hint that a check without a ServiceID affects the whole node."""
     text = (
         f"without a ServiceID this is a check of node {context.node_name} of the registry: if it fails, so does "
-        "everything registered through that node"
+        "everything registered through that node; to limit such checks to their hosts, set agent-scope = host"
     )
     context.hints.give(request, response, "node check", text)
 

@@ -19,6 +19,7 @@ from raftreg.api.endpoints.agent.records import (
 )
 from raftreg.api.endpoints.agent.remote_registrations import (
     default_address,
+    expects_local_agent,
     from_host,
     hint_at_address,
     hint_at_checks,
@@ -26,6 +27,7 @@ from raftreg.api.endpoints.agent.remote_registrations import (
     hint_at_unknown_host,
     instance_machine,
 )
+from raftreg.api.endpoints.agent.scope import is_from_member
 from raftreg.api.endpoints.agent.sidecars import (
     register_sidecar,
     take_sidecar,
@@ -48,8 +50,9 @@ from raftreg.model import HAS_SIDECAR, Service
 from raftreg.model.instances import UNKNOWN_HOST, fold_address, service_source
 from raftreg.registry import ReadOptions
 from raftreg.state.commands import Register
+from raftreg.state.host_checks import is_unchecked
 from raftreg.state.instance_lookup import is_same_service, services_called
-from raftreg.state.queries import ServicesCalled
+from raftreg.state.queries import InstanceById, ServicesCalled
 
 
 async def get_services(context: ApiContext, request: Request) -> Response:
@@ -170,7 +173,24 @@ async def register(context: ApiContext, request: Request) -> Response:
         if is_same_origin and readable(context, [gone]):
             hint_at_replaced(context, request, response, gone.address or context.advertise_address)
     hint_at_checks(context, request, response, definitions, checks)
+    if not checks:
+        _hint_at_missing_check(context, request, response, service)
     return response
+
+
+def _hint_at_missing_check(
+    context: ApiContext, request: Request, response: Response, service: Service
+) -> None:
+    if not expects_local_agent(context, request) or is_from_member(context, request):
+        return
+    local = context.registry.whole.local
+    stored = dict(local(ServicesCalled(service.id)).value).get(fold_address(service.address))
+    if stored is None or (instance := local(InstanceById(stored.node, stored.id)).value) is None:
+        return
+    _, _, checks = instance
+    if is_unchecked(checks):
+        text = "this instance has no check, so it stays in the lookups if its host dies: add a check"
+        context.hints.give(request, response, "no check", text)
 
 
 async def _remove_from_proxies(context: ApiContext, request: Request, service: Service) -> None:

@@ -12,6 +12,7 @@ from typing import Final
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.datacenters import links_json
 from raftreg.api.endpoints.mesh.ca import is_open_to_anyone
+from raftreg.api.endpoints.overview.host_facts import host_facts
 from raftreg.api.endpoints.status import node_notes
 from raftreg.api.responses import json_response
 from raftreg.api.space_usage import largest_consumers
@@ -90,6 +91,7 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
         "Flapping": await _flapping(context),
         "RemovalsHeld": None if (hold := context.removal_hold) is None else hold.json(),
         "XDS": await diagnose(context.discovery, context.registry) if has_caught_up else {},
+        "Hosts": await host_facts(context) if has_caught_up else {},
         "MeshOpen": is_open_to_anyone(context),
         "Datacenters": links_json(context),
         "DatacenterWarnings": [] if context.datacenters is None else list(context.datacenters.warnings),
@@ -167,13 +169,15 @@ async def _flapping(context: ApiContext) -> list[dict[str, object]]:
     begin_ms = (context.clock.wall() - _FLAPPING_S) * 1000
     while rows := list(islice(registry.recent.after(last), _COMMANDS_AT_ONCE)):
         for _, changes, _, time_ms in rows:
+            changed = set()  # A host check has an event for each instance, but changes only once.
             for kind, action, *fields in changes if time_ms >= begin_ms else ():
                 if kind == "check":
                     node, check_id, _, service, *states = fields
                     if action != SET:
                         counts.pop((node, check_id, service), None)
                     elif states[1] not in (None, states[0]):
-                        counts[node, check_id, service] += 1
+                        changed.add((node, check_id, service))
+            counts.update(sorted(changed))
         last = rows[-1][0]
         await asyncio.sleep(0)
     return [

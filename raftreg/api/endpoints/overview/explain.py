@@ -20,6 +20,8 @@ from raftreg.model.instances import (
     SERVICE_MAINTENANCE,
     ZERO_WEIGHT,
     exact_weight,
+    host_of,
+    is_machine_maintenance,
     protocol_of,
     state_of,
     weight,
@@ -261,6 +263,7 @@ def _reason(check: Check, time: int | None, protocol: str) -> Json:
         "Cause": cause,
         "ProbedBy": check.node if cause == "probe" else None,
         "Back": back,
+        **({"Host": host_of(check)} if host_of(check) else {}),
     }
 
 
@@ -275,11 +278,12 @@ def _protocol_cause(check: Check, protocol: str) -> tuple[str, str]:
 def _cause(check: Check) -> tuple[str, str]:
     """Return what set the check's status, and what would make it pass again."""
     probe = check.probe
+    if host_of(check) and is_machine_maintenance(check.id):
+        command = shlex.join(("raftreg", "maint", "--disable", "--host", host_of(check)))
+        return "maintenance", f"end the maintenance of host {host_of(check)}: {command}"
     if check.id == NODE_MAINTENANCE:
-        return (
-            "maintenance",
-            f"end the maintenance of node {check.node}: raftreg maint --disable, sent to that node",
-        )
+        command = shlex.join(("raftreg", "maint", "--disable", "--node", check.node))
+        return "maintenance", f"end the maintenance of node {check.node}: {command}"
     if check.id.startswith(ZERO_WEIGHT):
         return "maintenance", "set a weight above 0 with PUT /nacos/v1/ns/instance"
     if check.id.startswith(SERVICE_MAINTENANCE):

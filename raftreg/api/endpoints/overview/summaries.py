@@ -19,7 +19,12 @@ from raftreg.errors import NoLeader, OutcomeUnknown, RaftregError, Refused
 from raftreg.http.large_json import LEFT_OUT
 from raftreg.http.message import Request, Response
 from raftreg.model import Check
-from raftreg.model.instances import NODE_MAINTENANCE, SERVICE_MAINTENANCE, Instance, state_of
+from raftreg.model.instances import (
+    SERVICE_MAINTENANCE,
+    Instance,
+    is_machine_maintenance,
+    state_of,
+)
 from raftreg.runtime import SYNC_SERVICE
 from raftreg.state import State
 from raftreg.state.kubernetes_syncs import has_failed_sync
@@ -184,7 +189,7 @@ def _row(state: State, name: str, index: int, instances: Iterable[Instance]) -> 
     """Yield a service's row, preceded by LEFT_OUT padding in proportion to its number of instances."""
     states = Counter[str]()
     tags = set[str]()
-    nodes: dict[str, Mapping[str, int]] = {}  # node -> check ID -> time of its last status change
+    nodes: dict[str, None] = {}  # an ordered set
     times = defaultdict[str, list[int]](list)  # status -> times of the last status changes
     for count, (node, service, checks) in enumerate(instances, 1):
         status = state_of(checks)
@@ -194,12 +199,9 @@ def _row(state: State, name: str, index: int, instances: Iterable[Instance]) -> 
         if status == "passing" and has_failed_sync(state.catalog, service):
             states["unknown"] += 1
         tags.update(service.tags or ())
-        existing = nodes.get(node.name)
-        if existing is None:
-            host = state.catalog.host(node.name)
-            existing = nodes[node.name] = {} if host is None else host.since
+        nodes[node.name] = None
         for check in checks:
-            times[check.status].append(state.times.corrected(existing.get(check.id, 0)))
+            times[check.status].append(state.times.corrected(state.catalog.changed_at(check)))
         if count % _INSTANCES_PER_ROW == 0:
             yield LEFT_OUT
     yield {
@@ -218,7 +220,7 @@ def _row(state: State, name: str, index: int, instances: Iterable[Instance]) -> 
 
 def _is_maintenance(check: Check) -> bool:
     return check.status == "critical" and (
-        check.id == NODE_MAINTENANCE or check.id.startswith(SERVICE_MAINTENANCE)
+        is_machine_maintenance(check.id) or check.id.startswith(SERVICE_MAINTENANCE)
     )
 
 
