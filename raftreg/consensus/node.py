@@ -36,8 +36,8 @@ _log = logging.getLogger(__name__)
 _READ_TIMEOUT_ELECTIONS = 2.0
 NO_CLUSTER = (
     "{path}: belongs to no cluster yet. If this node has lost its data, or its cluster exists already, pass "
-    "`--join HOST:PORT` of a member. Only to create a new, empty cluster, pass `--peers NAME=HOST:PORT,...` to each "
-    "node, or first run `raftreg init --node {name} --data-dir {path}`."
+    "`--join HOST:PORT` of a member. To form a cluster that is new and empty, pass `--peers NAME=HOST:PORT,...` to "
+    "each node, or first run `raftreg init --node {name} --data-dir {path}`."
 )
 
 Handler = Callable[[str, bytes], Awaitable[bytes]]

@@ -256,4 +256,4 @@ async def test_a_removed_member_leaves_the_catalog(
     cluster.carry_out(MemberChange("remove", "c.1"))
     await liveness.step()
     await asyncio.sleep(0)
-    assert ["a", "b", "foreign"] == [node.name for node in registries["a"].local(Nodes()).value]
+    assert ["a", "b"] == [node.name for node in registries["a"].local(Nodes()).value]

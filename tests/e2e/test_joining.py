@@ -15,6 +15,7 @@ def test_cluster_grows_from_init_and_recovers_from_a_lost_disk(tmp_path: Path) -
         n1.start()
         assert 1 == n1.wait()
         assert "To form a cluster" in n1.log.read_text()
+        assert "has lost its data, or its cluster exists already, pass `--join" in n1.log.read_text()
         assert "created cluster" in run("init", *n1.arguments[:6])
         cluster.start("n1")
         assert 200 == n1.put("/v1/kv/key", b"value").status
