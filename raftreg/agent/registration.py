@@ -13,7 +13,7 @@ from raftreg.agent.caller import Caller, LocalNode
 from raftreg.agent.lookup import find_service, permission_for, permitted
 from raftreg.duties.messages import AGAIN_CALL
 from raftreg.errors import NoLeader, NotApplied, OutcomeUnknown, Refused
-from raftreg.model import MEMBER_ABSENT, SERF_HEALTH, SERVER_SERVICE, Check, Probe, Service
+from raftreg.model import IN_DEFINITION, MEMBER_ABSENT, SERF_HEALTH, SERVER_SERVICE, Check, Probe, Service
 from raftreg.model.instances import SOURCE, host_of
 from raftreg.registry import ReadOptions
 from raftreg.registry.member_advice import NOT_CAUGHT_UP
@@ -49,8 +49,8 @@ async def read_barrier(context: LocalNode) -> None:
     await context.registry.whole.read(CheckById(context.node_name, SERF_HEALTH))
 
 
-async def register(caller: Caller, command: Register) -> None:
-    """Write a registration. If it is for this node, first wait until the catalog shows the node as alive.
+async def register(caller: Caller, command: Register) -> int:
+    """Write a registration, and return its index. For this node, first wait until the catalog shows it as alive.
 
     Raises Refused (400) for the reserved IDs of the cluster's own records, which agent requests cannot look up.
     """
@@ -61,7 +61,7 @@ async def register(caller: Caller, command: Register) -> None:
         raise Refused(400, f'"{taken}" is reserved for the records of cluster nodes: choose another ID')
     if command.node_name == caller.node.node_name:
         await wait_for_own_node(caller.node)
-    await caller.write(command)
+    return (await caller.write(command)).index
 
 
 async def wait_for_own_node(context: LocalNode) -> None:
@@ -122,10 +122,14 @@ def _is_registered(context: LocalNode, check: Check) -> bool:
 
 
 def _test_of(check: Check) -> Probe | None:
-    """Return the check's probe without the note of who registered it."""
+    """Return the check's probe without the notes of who registered it, and how."""
     if check.probe is None:
         return None
-    options = {name: value for name, value in (check.probe.options or {}).items() if name != SOURCE}
+    options = {
+        name: value
+        for name, value in (check.probe.options or {}).items()
+        if name not in (SOURCE, IN_DEFINITION)
+    }
     return replace(check.probe, options=options)
 
 

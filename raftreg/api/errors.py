@@ -201,8 +201,8 @@ _HINTS: Final[Mapping[str, tuple[re.Pattern[str], Callable[[re.Match[str], Reque
     "scripts": (
         lazy_pattern("^Scripts are disabled"),
         _fixed_hint(
-            "scripts run on the registry's nodes, where they are disabled: use an HTTP, TCP or TTL check, "
-            "or set enable-script-checks on all nodes"
+            "a script would run on a raftreg node, not on the service's host: use an HTTP or TCP check, or let the "
+            "script report to a TTL check. With enable-local-script-checks, a node accepts scripts over loopback"
         ),
     ),
     "interval": (

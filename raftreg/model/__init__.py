@@ -33,6 +33,9 @@ HAS_SIDECAR = "HasSidecar"
 PROTOCOL = "Protocol"
 SIDECAR_ENDING = "-sidecar-proxy"  # suffix of a sidecar's default ID and name
 
+# Internal key in `Probe.options`: the service's next definition replaces this check.
+IN_DEFINITION = "InDefinition"
+
 # Check fields that are stored in `Check.definition`, so that older releases can still decode the record.
 BESIDE_DEFINITION = ("ExposedPort", "PeerName")
 # Internal keys in `Check.definition` and in `Service.extra`, see `raftreg.state.outages`.

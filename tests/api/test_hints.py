@@ -26,7 +26,7 @@ SERVICE, CHECK, CATALOG = "/v1/agent/service/register", "/v1/agent/check/registe
         ("GET", "/v1/health/service/web?index=1&wait=5", None, "wait=10s"),
         ("PUT", SERVICE, {"Name": "web", "Port": "80"}, '"Port" takes a number without quotation marks'),
         ("PUT", SERVICE, {"Name": "web", "Address": "0.0.0.0"}, "cannot connect to a wildcard address"),
-        ("PUT", SERVICE, {"Name": "web", "Check": {"Args": ["x"], "Interval": "5s"}}, "set enable-script-checks"),
+        ("PUT", SERVICE, {"Name": "web", "Check": {"Args": ["x"], "Interval": "5s"}}, "enable-local-script-"),
         ("PUT", SERVICE, {"Name": "web", "Check": {"HTTP": "http://x"}}, '"Interval": "10s"'),
         ("PUT", "/v1/agent/check/pass/web", None, "service:web"),
         ("POST", SERVICE, {"Name": "web"}, "use PUT"),

@@ -3,6 +3,8 @@
 import json
 import tomllib
 
+import pytest
+
 RESOLVER = b"""
 Kind = "service-resolver"
 Name = "web"
@@ -110,3 +112,12 @@ def test_maintenance_says_what_it_applies_to(cli):
     (member,) = json.loads(cli.output("members", "--json"))
     assert f"for node {member['Name']}" in cli.output("maint", "--disable", "--node", member["Name"])
     assert 2 == cli.run("maint", "--enable", "--host", "--service", "web").exit_code
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "0.0.0.0"])
+def test_advice_for_connect_and_script_checks_can_be_followed(cli, tmp_path, host):
+    file = tmp_path / "consul.hcl"
+    file.write_text(f'client_addr = "{host}" enable_script_checks = true connect {{ enabled = true }}')
+    translated = cli.run("config", "check", str(file)).stdout
+    assert "raftreg mesh enable" in translated
+    assert (host == "127.0.0.1") == ("enable-script-checks" in tomllib.loads(translated))

@@ -379,3 +379,17 @@ def test_watch_and_events_follow_a_rollout_until_it_is_aborted(cli, node):
         assert "other/" in line_of(events)
         assert "running" in line_of(events)
         assert "aborted" in line_of(events)
+
+
+@pytest.mark.parametrize("flags", [(), ("--dry-run",), ("--prune", "held/")])
+def test_import_names_the_held_keys_that_it_overwrites(cli, node, flags):
+    request(node.port, "DELETE", "/v1/kv/held/?recurse")
+    session = request(node.port, "PUT", "/v1/session/create").json()["ID"]
+    request(node.port, "PUT", f"/v1/kv/held/leader?acquire={session}", b"a")
+    request(node.port, "PUT", f"/v1/kv/held/same?acquire={session}", b"b")
+    rows = [{"key": f"held/{name}", "value": "Yg=="} for name in ("leader", "same", "new")]
+    result = cli.run("kv", "import", "-", *flags, given=json.dumps(rows).encode())
+    assert 0 == result.exit_code
+    assert (
+        'raftreg: the import overwrites "held/leader", although a session holds its lock\n' == result.stderr
+    )

@@ -1,12 +1,16 @@
 """Service definition files in Consul's formats."""
 
 import json
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.cli.test_cli import Runner
+from tests.clients.acl_cluster import closed
+from tests.e2e.cluster import request
 
 pytestmark = pytest.mark.quick
 
@@ -177,3 +181,80 @@ def test_multiple_files_are_validated_together(cli: Runner, tmp_path: Path) -> N
 def test_api_request_body_is_accepted_as_a_file(cli: Runner, tmp_path: Path) -> None:
     (tmp_path / "payload.json").write_text('{"ID": "api-1", "Name": "api", "Check": {"TTL": "30s"}}')
     assert "registered api-1\n" == cli.output("services", "register", str(tmp_path / "payload.json"))
+
+
+def _register(cli, **service):
+    result = cli.run("services", "register", "-", given=json.dumps({"service": service}).encode())
+    assert 0 == result.exit_code, result.stderr
+    return result.stderr
+
+
+def _check_ids(node, name):
+    return {check["CheckID"] for check in request(node.port, "GET", f"/v1/health/checks/{name}").json()}
+
+
+def test_a_new_definition_replaces_only_the_checks_of_the_old_one(cli, node):
+    _register(cli, name="edit", checks=[{"ttl": "1m"}, {"id": "old one", "name": "old", "ttl": "1m"}])
+    separate = {"Name": "disk", "ServiceID": "edit", "TTL": "1m"}
+    request(node.port, "PUT", "/v1/agent/check/register", json.dumps(separate).encode())
+    cli.output("maint", "--enable", "--service", "edit")
+    warnings = _register(cli, name="edit", check={"ttl": "2m"})
+    assert {"service:edit", "disk", "_service_maintenance:edit"} == _check_ids(node, "edit")
+    assert "removed the check old one" in warnings
+    assert "edit keeps the check disk" in warnings
+    assert "maintenance" not in warnings
+
+
+def test_of_another_programs_checks_only_the_unnamed_ones_are_replaced(cli, node):
+    checks = [{"TTL": "1m"}, {"CheckID": "service:other", "Name": "heartbeat", "TTL": "1m"}]
+    request(
+        node.port,
+        "PUT",
+        "/v1/agent/service/register",
+        json.dumps({"Name": "other", "Checks": checks}).encode(),
+    )
+    _register(cli, name="other")
+    assert {"service:other"} == _check_ids(node, "other")
+
+
+@pytest.mark.slow
+def test_replacing_checks_needs_only_service_write_and_spares_another_hosts_instance():
+    with closed('service "web" { policy = "write" }') as node:
+
+        def register(address, *checks):
+            body = json.dumps({"Name": "web", "Address": address, "Checks": checks}).encode()
+            path = "/v1/agent/service/register?replace-defined-checks"
+            with closing(HTTPConnection("127.0.0.1", node.port, source_address=(address, 0))) as connection:
+                connection.request("PUT", path, body, {"X-Consul-Token": node.token})
+                return connection.getresponse().headers["X-Raftreg-Removed-Checks"]
+
+        for address in ("127.0.0.2", "127.0.0.3", "127.0.0.3"):
+            assert register(address, {"TTL": "1m"}) is None
+        assert "service:web" == register("127.0.0.3")
+        assert 1 == len(node.call("GET", "/v1/health/checks/web"))
+
+
+def test_a_change_of_tags_keeps_the_checks_and_names_them(cli, node):
+    cli.output("services", "register", "tagged", "--ttl", "1m")
+    assert "keeps the check service:tagged" in cli.run("services", "register", "tagged", "--tag", "a").stderr
+    assert {"service:tagged"} == _check_ids(node, "tagged")
+
+
+def test_a_repeated_request_does_not_remove_the_checks_of_a_later_definition(cli, node):
+    path = "/v1/agent/service/register?replace-defined-checks"
+    request(node.port, "PUT", path, b'{"Name": "late"}', Idempotency_Key="first")
+    _register(cli, name="late", check={"ttl": "1m"})
+    request(node.port, "PUT", path, b'{"Name": "late"}', Idempotency_Key="first")
+    assert {"service:late"} == _check_ids(node, "late")
+
+
+def test_a_rejected_definition_does_not_stop_the_others(cli, tmp_path):
+    script = 'check { args = ["true"] interval = "10s" }'
+    for name, check in (("dir-a", script), ("dir-b", ""), ("dir-c", script)):
+        (tmp_path / f"{name}.hcl").write_text(f'service {{ name = "{name}" {check} }}')
+    result = cli.run("services", "register", str(tmp_path))
+    assert 1 == result.exit_code
+    assert "registered dir-b\n" == result.stdout
+    assert "dir-a.hcl" in result.stderr
+    assert "dir-c.hcl" in result.stderr
+    assert "service dir-b: skipped" in Runner("127.0.0.1:1").run("services", "register", str(tmp_path)).stderr

@@ -46,7 +46,7 @@ NODE_FIELDS = {
 }
 # Commands that contact no node, or have their own multi-node tests.
 ELSEWHERE = {"agent", "bench", "dev", "init", "keygen", "recover", "verify", "config", "completion", "help"}
-ELSEWHERE |= {"kv rollout", "kv sync"}  # tests/cli
+ELSEWHERE |= {"kv rollout", "kv rule update", "kv sync"}  # tests/cli
 ELSEWHERE |= {"operator compact"}  # test_compaction.py
 ELSEWHERE |= {"intention"}  # tests/cli/test_intention.py
 ELSEWHERE |= {"run", "ready"}  # tests/deploy

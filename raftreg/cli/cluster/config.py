@@ -62,7 +62,7 @@ _ADVICE: Final = {
     **dict.fromkeys(("acl.tokens.initial_management", "acl.tokens.master"), "use acl-management-token-file"),
     "acl.tokens": "run raftreg acl set-agent-token",
     "config_entries": "run raftreg config write FILE",
-    "connect": "raftreg configures Envoy through xDS, but has no mutual TLS between services",
+    "connect": "for mutual TLS between services, run raftreg mesh enable",
     "performance": "see the timing setting",
     "retry_join_wan": "use the setting datacenters",
     "telemetry": "Prometheus metrics are always served at /metrics",
@@ -93,6 +93,14 @@ def translate(document: Members) -> tuple[dict[str, Any], dict[str, str]]:
         level = str(settings["log-level"]).lower()
         settings["log-level"] = {"trace": "debug", "warn": "warning", "err": "error"}.get(level, level)
     settings |= _listeners(given)
+    api = [settings[name] for name in ("http", "https") if settings.get(name, "off") != "off"]
+    is_api_local = all(address.startswith(("127.", "[::1]:", "localhost:")) for address in api)
+    if settings.get("enable-script-checks") and not is_api_local:
+        # A node would refuse to start with this setting.
+        del settings["enable-script-checks"]
+        unmatched["enable_script_checks"] = (
+            "other machines can reach the API, so use enable-local-script-checks"
+        )
     if "acl.enabled" in given:
         policy = given.pop("acl.default_policy", "allow")
         settings["acl"] = policy if given.pop("acl.enabled") else "off"

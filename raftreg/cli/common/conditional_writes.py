@@ -14,15 +14,20 @@ def is_conflict(failed: CommandFailed) -> bool:
 
 
 def put_if_unchanged(
-    client: Client, path: str, body: object, index: int, parameters: Mapping[str, object] | None = None
+    client: Client,
+    path: str,
+    body: object,
+    index: int,
+    parameters: Mapping[str, object] | None = None,
+    headers: Mapping[str, str] | None = None,
 ) -> CommandResponse:
     """Raises CommandFailed unless the record still has this index. During an upgrade, it writes with a warning."""
     try:
-        response = client.put(path, body, {**(parameters or {}), "cas": str(index)})
+        response = client.put(path, body, {**(parameters or {}), "cas": str(index)}, headers=headers)
     except CommandFailed as failed:
         if _UNSUPPORTED not in str(failed):
             raise
-        response = client.put(path, body, parameters)
+        response = client.put(path, body, parameters, headers=headers)
     # A node of release 0.3.0 ignores `cas`, so success alone does not show that it was checked.
     if "x-raftreg-cas" not in response.headers:
         warn("Saved, but the cluster cannot detect a concurrent change until its upgrade is complete.")

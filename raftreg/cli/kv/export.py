@@ -24,7 +24,7 @@ from raftreg.cli.common.options import (
     why_option,
 )
 from raftreg.cli.common.output import format_key_count, progress, say
-from raftreg.cli.common.transport import CommandFailed
+from raftreg.cli.common.transport import Client, CommandFailed
 from raftreg.cli.common.typos import warn_about_keys
 from raftreg.cli.kv.changes import (
     VALUE_MAX,
@@ -176,6 +176,7 @@ def import_keys(
         else:
             fail_on(list(report.errors.values()))
             obstacle = revert_obstacle(changes, report)
+    _warn_about_held_keys(changes if needs_plan else _plan_import(writes, _read_each(client, writes), None))
     if dry_run:
         for change in changes:
             say(f"{change.action} {change.key}")
@@ -193,6 +194,23 @@ def import_keys(
         raise stopped(writer, len(changes), reason)
     deleted = sum(change.value is None for change in changes)
     say(f"stored {format_key_count(len(writes))}{f', deleted {format_key_count(deleted)}' if prune else ''}")
+
+
+def _read_each(client: Client, writes: list[PlannedChange]) -> dict[str, StoredKey]:
+    """Read only the keys of one transaction, because their common prefix may cover the whole store."""
+    if not writes:
+        return {}
+    operations = [{"KV": {"Verb": "get-or-empty", "Key": write.key}} for write in writes]
+    response = client.put("/v1/txn", operations, accept=(200, 400, 403, 409, 413))
+    if response.status != 200:
+        return {}  # The write is rejected too, and reports why.
+    return stored_keys([result["KV"] for result in response.table("Results")["Results"] or ()])
+
+
+def _warn_about_held_keys(changes: list[PlannedChange]) -> None:
+    for change in changes:
+        if change.before is not None and change.before.is_held:
+            table.warn(f'the import overwrites "{change.key}", although a session holds its lock')
 
 
 def _read_export(file: str, namespace: str | None) -> list[PlannedChange]:

@@ -128,7 +128,7 @@ def _run_editor(path: Path, before: bytes) -> None:
         "import": "kv.export:import_keys",
         "rollback": "kv.history:rollback",
         "rollout": "kv.rollout:rollout",
-        "rule": "kv.history:rule",
+        "rule": "kv.rules:rule",
         "sync": "kv.sync:sync",
     },
 )

@@ -1,7 +1,6 @@
-"""`raftreg kv rule`, `history`, `diff` and `rollback`: validation rules, and the versions of the keys they cover."""
+"""`raftreg kv history`, `diff` and `rollback`: the versions of the keys that a rule covers."""
 
 import base64
-import json
 import sys
 from collections.abc import Iterator
 from typing import Any, Final
@@ -11,23 +10,17 @@ import click
 from raftreg.cli.common import output as table
 from raftreg.cli.common.environment import client_for
 from raftreg.cli.common.options import (
-    CommandGroup,
     author,
     datacenter,
-    display_name,
     http_address,
     output,
-    read_given,
     why_option,
 )
 from raftreg.cli.common.output import format_key_count
 from raftreg.cli.common.transport import Client, CommandFailed, CommandResponse
-from raftreg.cli.common.typos import warn_about_keys
 from raftreg.cli.kv.value_diff import is_text, value_differences
 from raftreg.errors import ConfigError, RaftregError
-from raftreg.formats.documents import FORMATS, InvalidDocument, check_schema_text
 
-_RULES: Final = "/v1/raftreg/kv/rules"
 _ROLLBACK: Final = "/v1/raftreg/kv/rollback"
 _PREVIEW: Final = f"{_ROLLBACK}/preview"
 _STATUSES: Final = (200, 409, 410)  # of a rollback, which `_result` explains
@@ -44,108 +37,6 @@ _PREVIEW_MAX: Final = 40  # characters of a value in the table of versions
 _LISTED_MAX: Final = 10  # keys in an error message
 
 Version = dict[str, Any]
-
-
-@click.group(cls=CommandGroup)
-def rule() -> None:
-    """Turn on history and validation for the keys with a prefix.
-
-    The rule with the longest matching prefix applies.
-    """
-
-
-@rule.command(name="set")
-@click.argument("prefix")
-@click.option(
-    "--history", type=click.IntRange(0, 100), metavar="N", help="Earlier versions to keep per key.  [10]"
-)
-@click.option(
-    "--format",
-    "syntax",
-    type=click.Choice(FORMATS),
-    help="Reject values in any other format. auto goes by the extension of each key.",
-)
-@click.option(
-    "--schema", metavar="@FILE", help="JSON Schema that values must match: @FILE, - or the JSON text."
-)
-@why_option
-@output
-@datacenter
-@http_address
-def set_rule(
-    prefix: str,
-    history: int | None,
-    syntax: str | None,
-    schema: str | None,
-    why: str | None,
-    as_json: bool,
-    http_addr: str | None,
-) -> None:
-    """Create or replace the rule for PREFIX. Existing values that fail it are listed, and stay as they are.
-
-    \b
-      raftreg kv rule set app/
-      raftreg kv rule set app/db/ --format yaml --schema @db.schema.json --history 20
-    """
-    schema_content = None if schema is None else _read_schema(schema)
-    fields = {"History": history, "Format": syntax, "Schema": schema_content}
-    body = {name: value for name, value in fields.items() if value is not None}
-    result = client_for(http_addr).put(f"{_RULES}/{prefix}", body, headers=author(why)).table("Failing")
-    warn_about_keys([prefix])
-    if as_json:
-        table.show_json(result)
-        return
-    table.say(f'stored the rule for "{prefix}"')
-    for failing in result["Failing"] or ():
-        table.warn(f"already stored: {failing['Error']}")
-
-
-def _read_schema(given: str) -> object:
-    is_file = given == "-" or given.startswith("@")
-    name = given.removeprefix("@")
-    text, source = (read_given(name), display_name(name)) if is_file else (given, "--schema")
-    try:
-        schema = json.loads(text)
-        check_schema_text(text)
-    except InvalidDocument as error:
-        raise CommandFailed(f"{source}: {error}") from None
-    except (ValueError, RecursionError) as error:
-        hint = "" if is_file else "; use @FILE to read a file"
-        raise CommandFailed(f"{source} is not valid JSON: {error}{hint}") from None
-    if not isinstance(schema, dict | bool):
-        raise CommandFailed('a JSON Schema must be an object, such as {"type": "integer"}')
-    return schema
-
-
-@rule.command(name="list")
-@output
-@datacenter
-@http_address
-def list_rules(as_json: bool, http_addr: str | None) -> None:
-    """List the rules. --json includes their schemas."""
-    rules = client_for(http_addr).get(_RULES).rows()
-    if as_json:
-        table.show_json(rules)
-        return
-    rows = [
-        (one["Prefix"] or '""', one["History"], one["Format"], None if one["Schema"] is None else "yes")
-        for one in rules
-    ]
-    table.show(("Prefix", "History", "Format", "Schema"), rows)
-
-
-@rule.command(name="delete")
-@click.argument("prefix")
-@why_option
-@datacenter
-@http_address
-def delete_rule(prefix: str, why: str | None, http_addr: str | None) -> None:
-    """Delete the rule for PREFIX and the histories that it kept. The keys keep their current values."""
-    client = client_for(http_addr)
-    if all(one["Prefix"] != prefix for one in client.get(_RULES).rows()):
-        raise client.not_found(f'no rule for "{prefix}"', "raftreg kv rule list shows the rules")
-    client.call("DELETE", f"{_RULES}/{prefix}", headers=author(why))
-    table.say(f'deleted the rule for "{prefix}"')
 
 
 @click.command()

@@ -3,10 +3,11 @@
 import re
 import threading
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import unquote
 
 import click
 
@@ -22,7 +23,7 @@ from raftreg.cli.common.options import (
     parse_pairs,
     seconds,
 )
-from raftreg.cli.common.transport import Client, CommandFailed, CommandResponse
+from raftreg.cli.common.transport import Client, CommandFailed, CommandResponse, NotServing, Unreachable
 from raftreg.cli.common.typos import warn_about_lists, warn_about_name
 from raftreg.cli.services.instances import definition_id, failures_of, host_problem, passes
 from raftreg.clock import SystemClock
@@ -321,8 +322,9 @@ def register(names: tuple[str, ...], http_addr: str | None, **given: Any) -> Non
     FILE is a Consul service definition in JSON, HCL or TOML. DIR stands for all such files in it, and - for
     standard input. All files are parsed before anything is registered.
 
-    Registering the same ID and address again, through any node, replaces the instance. On a machine that runs a
-    node, give --address so that the instance stays registered if that node fails.
+    Registering the same ID and address again, through any node, replaces the instance and the checks of its previous
+    definition. NAME without a check option keeps those checks. On a machine that runs a node, give --address so that
+    the instance stays registered if that node fails.
 
     \b
       raftreg services register web --port 8080 --address 10.0.0.7 --tag blue
@@ -343,17 +345,37 @@ def register(names: tuple[str, ...], http_addr: str | None, **given: Any) -> Non
         raise ConfigError(f'no such file "{name}": give one service name, or one or more files')
     client = _agent_client(http_addr)
     if not files:
-        _register(client, "service", _definition(names[0], **given))
+        definition = _definition(names[0], **given)
+        # A command that only changes a tag must not leave the instance unchecked.
+        _register(client, "service", definition, replaces_checks="Checks" in definition)
         return
     read = _read_files(files)
     definitions = [(file.source, "service", one) for file in read for one in file.services]
     definitions += [(file.source, "check", one) for file in read for one in file.checks]
     _reject_duplicates(definitions)
+    _register_all(client, definitions)
+
+
+def _register_all(client: Client, definitions: list[tuple[str, str, dict[str, Any]]]) -> None:
+    """Register every definition that the nodes accept. Then raise CommandFailed if any is left out."""
+    separate_checks = {definition_id(one) for _, kind, one in definitions if kind == "check"}
+    problems = []
+    is_outage = False
     for source, kind, definition in definitions:
+        subject = f"{source}: {kind} {definition_id(definition)}"
+        if is_outage:
+            # Each further request would wait for its own timeout.
+            problems.append(f"{subject}: skipped, because no node is available")
+            continue
         try:
-            _register(client, kind, definition)
+            _register(client, kind, definition, replaces_checks=True, expected_checks=separate_checks)
         except CommandFailed as failed:
-            raise CommandFailed(f"{source}: {kind} {definition_id(definition)}: {failed}") from None
+            problems.append(f"{subject}: {failed}")
+            is_outage = isinstance(failed, Unreachable | NotServing)
+    for problem in problems[:-1]:
+        table.warn(problem)
+    if problems:
+        raise CommandFailed(problems[-1])
 
 
 def _agent_client(http_addr: str | None) -> Client:
@@ -376,14 +398,30 @@ def _reject_duplicates(definitions: list[tuple[str, str, dict[str, Any]]]) -> No
         seen.add(identity)
 
 
-def _register(client: Client, kind: str, definition: dict[str, Any]) -> None:
-    """Register a service or a standalone check."""
+def _register(
+    client: Client,
+    kind: str,
+    definition: dict[str, Any],
+    *,
+    replaces_checks: bool,
+    expected_checks: Collection[str] = (),
+) -> None:
+    """Register a service or a standalone check. Name the service's other checks, except `expected_checks`."""
     client = client.with_default_token(definition.pop("Token", ""))
     # In an agent's file, a check without a service concerns this host, whichever address reaches the node.
-    parameters = {"sender": "host"} if kind == "check" else None
+    parameters: dict[str, object] = (
+        {"sender": "host"} if kind == "check" else {"replace-defined-checks": replaces_checks}
+    )
     response = client.put(f"/v1/agent/{kind}/register", definition, parameters)
     verb = "replaced" if response.headers.get("x-raftreg-replaced") == "true" else "registered"
     table.say(f"{verb} {'check ' if kind == 'check' else ''}{definition_id(definition)}")
+    for check_id in map(unquote, response.headers.get("x-raftreg-removed-checks", "").split()):
+        table.warn(f"removed the check {check_id}, which is no longer in the definition")
+    for check_id in map(unquote, response.headers.get("x-raftreg-other-checks", "").split()):
+        if check_id not in expected_checks:
+            table.warn(
+                f"{definition_id(definition)} keeps the check {check_id}, which is not in this definition"
+            )
     if "x-raftreg-hint" in response.headers:
         table.say(f"hint: {response.headers['x-raftreg-hint']}")
 

@@ -6,6 +6,7 @@ from typing import Annotated, Final, Literal
 from msgspec.structs import replace
 
 from raftreg.errors import Refused
+from raftreg.model.keys import HISTORY_DEFAULT
 from raftreg.state.changes import DELETE, SET, Changes, Topic
 from raftreg.state.check_and_set import check_cas, levels_of_cas
 from raftreg.state.commands import Command, command_type
@@ -29,7 +30,7 @@ class KeyRule(TableRow, frozen=True):
     """
 
     prefix: str
-    history: int = 10
+    history: int = HISTORY_DEFAULT
     format: Literal["", "json", "yaml", "toml", "properties", "auto"] = ""
     schema: str = ""
     since: int = 0

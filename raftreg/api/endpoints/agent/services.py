@@ -9,6 +9,7 @@ from raftreg.agent.registration import catch_up, read_barrier, remove_service, r
 from raftreg.api.callers import HttpCaller
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.check_restrictions import refuse_unprobed
+from raftreg.api.endpoints.agent.defined_checks import mark_defined_checks, settle_previous_checks
 from raftreg.api.endpoints.agent.host_view import visible_services
 from raftreg.api.endpoints.agent.records import (
     as_called,
@@ -137,7 +138,7 @@ async def register(context: ApiContext, request: Request) -> Response:
     command = Register(
         node_name=context.node_name,
         service=service,
-        checks=checks,
+        checks=mark_defined_checks(request, checks),
         replace_checks=_replaces_checks(request),
         moves=True,
         keep_status=tuple(check.id for check in checks),
@@ -148,7 +149,7 @@ async def register(context: ApiContext, request: Request) -> Response:
     if sidecar is not None and not had_sidecar and context.registry.state.mesh_ca.record is not None:
         # Callers must never see the instance without its sidecar, which is registered again below for its alias check.
         await register_sidecar(context, service, sidecar, adapt)
-    await agent.register(HttpCaller(context, request), command)
+    index = await agent.register(HttpCaller(context, request), command)
     if service.address and service_source(service) == UNKNOWN_HOST:
         await _remove_from_proxies(context, request, service)
     after = before
@@ -164,6 +165,8 @@ async def register(context: ApiContext, request: Request) -> Response:
     response = empty_response()
     if place in before:
         response.headers["X-Raftreg-Replaced"] = "true"
+    if before:
+        response.headers.update(await settle_previous_checks(context, request, command, place, index))
     if client is not None and lacks_address:
         hint_at_address(context, request, response, client)
     elif not service.address:
