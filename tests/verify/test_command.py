@@ -13,6 +13,7 @@ from click.testing import CliRunner
 from raftreg.cli.root import raftreg
 from raftreg.formats.addresses import Address
 from raftreg.verify.options import FAULTS, WORKLOADS, parse_pairs, parse_urls
+from tests.failures import exit_failure
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 
@@ -24,6 +25,14 @@ def start(folder: Path, *arguments: str) -> "subprocess.Popen[str]":
     line = [sys.executable, "-m", "raftreg", "verify", "--data", str(folder), "--no-report", *arguments]
     environ = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
     return subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environ)
+
+
+def finish(process: "subprocess.Popen[str]") -> tuple[str, str]:
+    """Return the command's stdout and stderr. Fails if it could not start its cluster, and so has no verdict."""
+    stdout, stderr = process.communicate(timeout=PATIENCE_S)
+    if process.returncode == 1 and not stdout:
+        raise exit_failure(stderr, stderr.strip().rpartition("\n")[2])
+    return stdout, stderr
 
 
 def left_behind(folder: Path) -> list[str]:
@@ -50,7 +59,7 @@ def test_cluster_under_faults_passes_and_is_cleaned_up(tmp_path: Path) -> None:
         "registers,set",
         "--json",
     )
-    told, progress = process.communicate(timeout=PATIENCE_S)
+    told, progress = finish(process)
     assert 0 == process.returncode, told + progress
     document = json.loads(told)
     assert "PASS" == document["verdict"]
@@ -68,7 +77,7 @@ def test_interrupt_exits_with_130_and_cleans_up(tmp_path: Path, number: signal.S
         if "operations" in line:
             break
     process.send_signal(number)
-    _, said = process.communicate(timeout=PATIENCE_S)
+    _, said = finish(process)
     assert (130, "interrupted: there is no verdict") == (
         process.returncode,
         said.splitlines()[-1],
@@ -106,7 +115,7 @@ def test_help_shows_every_workload_and_fault() -> None:
 
 def test_keep_retains_the_data_and_prints_its_path(tmp_path: Path) -> None:
     process = start(tmp_path, "--seconds", "1", "--faults", "none", "--workloads", "set", "--keep", "--quiet")
-    told, said = process.communicate(timeout=PATIENCE_S)
+    told, said = finish(process)
     assert ("", True) == (said, "All 5 checks passed." in told), told
     (folder,) = tmp_path.iterdir()
     assert f"kept       {folder}" in told
