@@ -6,6 +6,7 @@
 #   ./tests/run.sh tests/state -k kv     the checks, and pytest with these arguments
 #   ./tests/run.sh --clients             fetch all third-party clients and run the tests that drive them
 #   ./tests/run.sh --newest              the tests that may depend on the Python version, on the newest one installed
+#   ./tests/run.sh --lowest              the quick tests, with the lowest versions that setup.py allows
 #
 # Needs Python 3.11 or newer (PYTHON=... chooses one) and makes its own virtual environment in .venv-test.
 set -euo pipefail
@@ -28,6 +29,17 @@ if [[ ${1:-} == --newest ]]; then
     .venv-newest/bin/python -m pytest "${rerun[@]}" "${parallel[@]}" -m "not slow or newest" tests/test_*.py \
         tests/{api,checks,compat,config,consensus,dns,formats,http,model,registry,runtime,server,sim}*/ tests/client/
     exec .venv-newest/bin/python -m pytest "${rerun[@]}" -m newest tests/e2e
+fi
+
+if [[ ${1:-} == --lowest ]]; then
+    shift
+    make_venv .venv-test dev
+    # These packages hide those of .venv-test, which is much faster than a second environment.
+    lowest=$PWD/.venv-lowest
+    rm -rf "$lowest"
+    .venv-test/bin/python -m pip install -qq --no-input --no-deps --target "$lowest" \
+        $(sed -n 's/.*"\([a-z0-9-]*\)>=\([0-9.]*\).*/\1==\2/p' setup.py)
+    PYTHONPATH=$lowest exec .venv-test/bin/python -m pytest -p tests.old_click "${rerun[@]}" "${parallel[@]}" -m "not slow" "$@"
 fi
 
 suite=(-m "not slow")

@@ -63,6 +63,7 @@ def test_traffic_and_instances_are_managed_from_the_service(page: Page, registry
     registry.register("shop")
     registry.put("/v1/config", {"Kind": "service-defaults", "Name": "shop", "Protocol": "http"})
     page.goto("/ui/service?name=shop")
+    expect(page.get_by_text("Only Envoy and gRPC clients")).to_be_visible()
     page.click("[data-traffic=service-splitter] button[name=edit]")
     page.fill("dialog textarea", '{"Splits": [{"Weight": 70}]}')
     page.click("dialog button[name=confirm]")
