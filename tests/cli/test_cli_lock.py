@@ -96,6 +96,7 @@ def test_held_lock_is_awaited_until_the_timeout(node: DevNode) -> None:
     assert (0, "") == (waiting.returncode, errors)
 
 
+@pytest.mark.safety
 def test_command_gets_sigterm_when_the_lock_is_lost(node: DevNode) -> None:
     run = process(node, "lock", "three", "--ttl", "10s", "--", "sleep", "60")
     held = wait_until("the lock", lambda: holder(node, "three/.lock"))
@@ -122,6 +123,7 @@ def test_sigterm_is_forwarded_and_the_lock_released(node: DevNode) -> None:
         ("PUT", "{key}?release={session}", "it was released"),
     ],
 )
+@pytest.mark.safety
 def test_programs_of_a_script_end_when_the_key_is_lost(
     node: DevNode, tmp_path: Path, method: str, path: str, why: str
 ) -> None:
@@ -136,6 +138,7 @@ def test_programs_of_a_script_end_when_the_key_is_lost(
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+@pytest.mark.safety
 def test_programs_of_a_script_end_with_the_lock_command(node: DevNode, tmp_path: Path, number: int) -> None:
     """After SIGKILL nothing renews the lock, so the watchdog ends them."""
     run = process(node, "lock", f"killed-{number}", "--", *script_with_child(tmp_path))
@@ -264,6 +267,7 @@ def test_command_keeps_its_options_without_a_separator(node, capfd, words, passe
         assert "" == result.stderr
 
 
+@pytest.mark.safety
 def test_losing_the_lock_cuts_a_shutdown_short(node, tmp_path):
     run = process(node, "lock", "stubborn", "--", *script_with_child(tmp_path, "trap '' TERM"))
     child = started_child(tmp_path)

@@ -84,6 +84,7 @@ def test_a_lost_lock_cancels_the_body(node):
 
 
 @pytest.mark.parametrize("how", ["deleted", "released", "destroyed"])
+@pytest.mark.safety
 def test_losing_the_key_cancels_the_body_before_the_next_renewal(node, how):
     key = f"lock/{how}"
 
@@ -150,6 +151,7 @@ def test_a_lock_that_a_rule_rejects_fails_at_once(node):
 
 
 @pytest.mark.slow
+@pytest.mark.safety
 def test_a_lock_that_is_not_renewed_in_time_is_lost(node):
     """The holder gives up before the registry does, even if it cannot reach a node."""
 
@@ -531,6 +533,7 @@ def test_update_calls_its_function_in_the_calling_thread(node):
     assert threading.get_ident() == int(value)
 
 
+@pytest.mark.safety
 def test_a_synchronous_leader_finds_out_that_it_was_deposed(node, caplog):
     with Client(node.address) as registry:
 

@@ -147,6 +147,7 @@ def test_stream_needs_a_token_when_acls_are_enabled(port):
     run(scenario)
 
 
+@pytest.mark.safety
 def test_a_stream_ends_when_its_token_is_deleted(port):
     """Although no resource changes."""
 
