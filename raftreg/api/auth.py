@@ -19,7 +19,7 @@ from raftreg.api.context import ApiContext, CachedReads, Handler
 from raftreg.api.errors import NO_LEADER
 from raftreg.api.routes import EAGER, NAMED, OPEN, REGISTRY, Route
 from raftreg.errors import Denied, NoLeader, Refused, Removed
-from raftreg.http.message import DISCOVERY, Request, Response
+from raftreg.http.message import Request, Response
 from raftreg.model.acl import ANONYMOUS_SECRET
 from raftreg.registry.member_advice import non_member_reason
 from raftreg.state.commands import PermissionsChanged
@@ -31,7 +31,6 @@ _SNAPSHOT: Final = "/v1/snapshot"
 _MISSING_PATH: Final = "/v1/raftreg/acl/missing"
 # Reads about the cluster whose handlers have no read barrier.
 _WITHOUT_BARRIER: Final = ("/v1/acl/templated-", "/v1/coordinate/datacenters")
-_READS_BY_POST: Final = (DISCOVERY, "/v1/agent/connect/authorize")
 # Routes that work without a leader, using the last known ACLs, unless the request has `?consistent`.
 _STALE_ACL_PATHS: Final = ("/v1/agent/", "/v1/event/list", "/v1/raftreg/", "/metrics")
 
@@ -89,9 +88,7 @@ async def call_authorized(context: ApiContext, request: Request, route: Route, h
 
 def _only_read(request: Request, route: Route) -> bool:
     """Return whether a handled request wrote nothing. This includes read-only transactions, which use PUT."""
-    if route.path == "/v1/txn":
-        return request.timing is None
-    return request.is_read or route.path.startswith(_READS_BY_POST)
+    return request.is_read or (route.path == "/v1/txn" and request.timing is None)
 
 
 async def _catch_up(access: AclResolver, request: Request, route: Route) -> None:
@@ -134,7 +131,7 @@ async def _settle(access: AclResolver, route: Route, is_read: bool) -> None:
     """
     if access.is_acl_unknown:
         await access.catch_up()
-    elif is_read or route.path.startswith(_READS_BY_POST):
+    elif is_read:
         if access.mode == "off":
             await access.wait_settled()
     elif route.guard != "agent" or (access.mode == "off" and _has_cluster(access)):
