@@ -71,6 +71,7 @@ class AnswerPlan(FrozenStruct, frozen=True):
     # A name has only one CNAME, so each answer uses one of these plans. See `selection`.
     aliases: tuple["AnswerPlan", ...] = ()
     nearest: Mapping[bytes, "NearRecords"] | None = None  # by the packed address of a client
+    rotations: tuple["AnswerPlan", ...] = ()  # for one of the `aliases`: finished answers to choose from
 
     def groups(self, token: Token, limit: int) -> list[RecordGroup]:
         """Return up to `limit` record groups (0 for all), in response order."""

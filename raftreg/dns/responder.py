@@ -19,7 +19,7 @@ from raftreg.dns.records import AT_ONCE, FindQuery, Lookup, RecordCollector, Unf
 from raftreg.dns.remote import RemoteLookups, remote_topic
 from raftreg.dns.remote_queries import RemoteQueryResult
 from raftreg.dns.resolver import Resolver
-from raftreg.dns.selection import choose_alias, follow_alias, nearest_first
+from raftreg.dns.selection import choose, choose_alias, follow_alias, nearest_first, prepare_aliases
 from raftreg.dns.wire import Malformed, Question, parse_question
 from raftreg.errors import Refused
 from raftreg.registry import EVERYTHING
@@ -145,9 +145,15 @@ class Responder:
         """Choose one of the plan's CNAMEs, and follow it within the zone. May raise Unfinished."""
         alias = choose_alias(plan, self._clock.token)
         assert alias.outside is not None
-        if question.type == wire.CNAME or not alias.outside.lower().endswith(self._domains):
-            return alias
+        if alias.rotations:
+            alias = choose(alias.rotations, self._clock.token)
+        elif question.type != wire.CNAME and alias.outside.lower().endswith(self._domains):
+            alias = self._follow_alias(alias, question, udp, is_resumed, client)
+        return replace(alias, lacks=tuple(dict.fromkeys(plan.lacks + alias.lacks))) if plan.lacks else alias
 
+    def _follow_alias(
+        self, alias: AnswerPlan, question: Question, udp: bool, is_resumed: bool, client: str
+    ) -> AnswerPlan:
         def plan_of(name: bytes) -> AnswerPlan | None:
             if not name.lower().endswith(self._domains):
                 return None
@@ -155,7 +161,8 @@ class Responder:
                 self._plan(name.lower(), question.type, is_resumed), question, udp, client
             )
 
-        return follow_alias(alias, question, plan_of, self._clock.token, self._groups_needed(question, udp))
+        limit = self._groups_needed(question, udp)
+        return follow_alias(alias, question.name, plan_of, self._clock.token, limit)
 
     def reply_from(
         self, question: Question, query: RemoteQuery, result: RemoteQueryResult, *, udp: bool
@@ -226,6 +233,8 @@ class Responder:
         except Refused:  # the node's DNS token is unknown
             return AnswerPlan(wire.SERVFAIL, flags=0, lacks=(VALID_TOKEN,))
         self._unfinished_keys.discard(key)
+        if plan.aliases:
+            plan = self._prepare_aliases(plan, key, resolver)
         if plan.flags & wire.AA and self._index() <= NOTHING_YET:
             return AnswerPlan(wire.SERVFAIL, flags=0, forward=plan.forward)
         missing_permissions = self._missing_permissions()
@@ -236,6 +245,20 @@ class Responder:
         else:
             self._keep(key, plan, resolver)
         return plan
+
+    def _prepare_aliases(self, plan: AnswerPlan, key: _Key, resolver: Resolver) -> AnswerPlan:
+        """The plan's own resolver reads the targets, so that their changes invalidate the plan too."""
+        name, kind = key
+
+        def plan_of(target: bytes) -> AnswerPlan | None:
+            if not target.lower().endswith(self._domains):
+                return None
+            try:
+                return resolver.plan(target.lower(), kind)
+            except (Unfinished, Refused):  # `_plan` handles these when an answer follows the CNAME.
+                return None
+
+        return prepare_aliases(plan, name, plan_of)
 
     def _store_stale(self, key: _Key, plan: AnswerPlan) -> None:
         if len(self._stale_plans) >= LATE_MAX:
@@ -251,7 +274,7 @@ class Responder:
         return None
 
     def _keep(self, key: _Key, plan: AnswerPlan, resolver: Resolver) -> None:
-        size = sum(map(len, plan.tiers)) + len(plan.aliases)
+        size = sum(map(len, plan.tiers)) + sum(1 + len(alias.rotations) ** 2 for alias in plan.aliases)
         self._plan_count += 1 + size // AT_ONCE  # a large plan counts as several
         if self._plan_count > PLANS_MAX:
             self._forget_all()

@@ -143,3 +143,26 @@ def test_only_trimmed_answers_are_counted(caches):
         caches.ask(f"{name}.service.consul", edns=4096)
         caches.ask(f"{name}.service.consul")
         assert count == caches.answerer.trimmed
+
+
+def test_alias_avoids_a_target_without_healthy_instances(caches):
+    caches.clock.token = random.Random(0).randbytes
+    for color in ("blue", "green"):
+        caches.service("shop", service_id=f"shop-{color}", address=f"{color}.service.consul")
+    caches.service("blue", address="10.1.0.1")
+
+    def addresses():
+        return {str(ask(caches, "shop.service.consul", "A").answer[-1][0]) for _ in range(20)}
+
+    assert {"10.1.0.1"} == addresses()
+    caches.service("green", address="10.1.0.2")
+    assert {"10.1.0.1", "10.1.0.2"} == addresses()
+    caches.service("blue", address="10.1.0.1", status="critical")
+    assert {"10.1.0.2"} == addresses()
+
+
+def test_answers_for_an_alias_are_cached(caches):
+    caches.service("alias", address="cache.service.consul")
+    query = dns.message.make_query("alias.service.consul", "A").to_wire()
+    plans = [caches.answerer.reply(query).plan for _ in range(30)]
+    assert len(set(map(id, plans))) <= 9  # one for each instance
