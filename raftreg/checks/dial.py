@@ -150,6 +150,8 @@ def _reason(error: OSError) -> str:
 
 def system_text(error: OSError) -> str:
     """Return the system's text for an error, as Go writes it."""
+    if isinstance(error, ssl.SSLError):  # Its `errno` is a code of OpenSSL.
+        return tls_text(error, "")
     return os.strerror(error.errno).lower() if error.errno is not None else str(error)
 
 

@@ -7,6 +7,7 @@ from contextlib import suppress
 
 import pytest
 
+from raftreg.checks.dial import system_text
 from raftreg.errors import ConfigError
 from raftreg.tls.derived_ca import CLIENTS, derived_ca, issued, load_pair
 from tests.checks.test_node import checks, put
@@ -66,6 +67,13 @@ def test_probes_use_the_reloaded_ca_and_client_certificate(server, tmp_path):
             {"Name": "tcp", "TCP": target, "TCPUseTLS": True, "Interval": "1s"},
         )
         wait_until("the server sees the TCP check's whole handshake", lambda: b"" in server.requests)
+
+
+def test_rejection_after_the_handshake_is_reported_as_a_tls_error():
+    # In TLS 1.3, the server's verdict on the client certificate arrives in place of the response.
+    alert = ssl.SSLError(ssl.SSL_ERROR_SSL, "")
+    alert.reason = "TLSV13_ALERT_CERTIFICATE_REQUIRED"
+    assert "tls: tlsv13 alert certificate required" == system_text(alert)
 
 
 def test_certificate_needs_its_key():
