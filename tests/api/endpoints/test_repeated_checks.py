@@ -23,7 +23,8 @@ TTL = {"TTL": "30s"}
         (TTL, {}, "passing"),
         (TCP | {"Status": "critical"}, {"Notes": "new"}, "passing"),
         (TCP, {"TCP": "10.1.1.1:81"}, "critical"),
-        (TTL, {"Status": "critical"}, "critical"),
+        (TTL | {"Status": "critical"}, {}, "passing"),
+        (TTL, {"Status": "warning"}, "warning"),
     ],
     ids=str,
 )
@@ -41,4 +42,4 @@ async def test_unchanged_check_keeps_its_status_and_sessions(
 
     statuses = {row["CheckID"]: row["Status"] for row in await trio.rows("/v1/health/node/a")}
     assert status == statuses["alive"]
-    assert (status == "passing") == bool(await trio.rows("/v1/session/list"))
+    assert (status != "critical") == bool(await trio.rows("/v1/session/list"))

@@ -76,8 +76,8 @@ async def register(context: ApiContext, request: Request) -> Response:
     body = decode_body(request.body, CHECK_DEFINITION)
     check = check_of(body, context.node_name)
     refuse_unprobed(context, request, (check,))
-    # The client reports the status of a TTL check. For other checks, Status is only the initial value.
-    sets_status = check.type == "ttl" and bool(body.get("Status"))
+    # A TTL check's Status counts as a heartbeat. "critical" only spells out the initial value of every check.
+    sets_status = check.type == "ttl" and check.status != "critical"
     if check.service_id:
         machine = await _localhost_machine(context, request, check)
         attach = partial(_attach_check, context, request, check, machine)
