@@ -12,6 +12,7 @@ from raftreg.state.outages import TTL_EXPIRED
 from raftreg.structs import MutableStruct
 
 OUTPUT_SYNC_S: Final = 300.0  # delay before an output-only change is written to the Raft log
+REASON_SYNC_S: Final = 10.0  # the same for a failing check, if its new output has stayed the same for so long
 RETRY_S: Final = 0.5
 _REMAINING_S_MIN: Final = 1.0  # after a handover, for the heartbeats that the election has delayed
 
@@ -31,6 +32,7 @@ class _WatchedCheck(MutableStruct):
     check: Check
     output: str
     output_due: float | None = None  # when to write an output that is not in the Raft log yet
+    output_since: float = 0.0
 
 
 class TTLChecks:
@@ -109,13 +111,16 @@ class TTLChecks:
             return None
         self._deadlines.set(key, now + check.probe.ttl_s)
         self._silent.pop(key, None)
-        watched.output = output
+        if output != watched.output:
+            watched.output = output
+            watched.output_since = now
+        is_lasting_failure = check.status != "passing" and now - watched.output_since >= REASON_SYNC_S
         if key in self._expiring:
             return CheckUpdate(check.node, check.id, check.status, output)
         if output == check.output:
             watched.output_due = None
-        elif check.service_name == SYNC_SERVICE:
-            # Operators read here why a Kubernetes sync fails, so an outdated output would mislead them.
+        elif is_lasting_failure or check.service_name == SYNC_SERVICE:
+            # Operators read here why an instance or a Kubernetes sync fails, so an outdated output would mislead.
             return CheckUpdate(check.node, check.id, check.status, output, check.modify_index)
         elif watched.output_due is None:
             watched.output_due = now + OUTPUT_SYNC_S

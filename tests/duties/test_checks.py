@@ -99,6 +99,20 @@ async def test_changed_output_alone_is_written_after_five_minutes(scene: Scene) 
 
 
 @async_test(run)
+async def test_new_reason_of_a_failure_is_written_once_it_lasts(scene: Scene) -> None:
+    await scene.register("n1", ttl_check("c", 1000))
+    await scene.at(0)
+    await scene.beat("c", "critical", "starting")
+    for time, output in ((20, "at 20"), (40, "at 40"), (60, "database is down"), (65, "database is down")):
+        scene.clock.time = 1000.0 + time
+        await scene.beat("c", "critical", output)
+    assert "starting" == scene.check("n1", "c").output
+    scene.clock.time = 1070.0
+    await scene.beat("c", "critical", "database is down")
+    assert "database is down" == scene.check("n1", "c").output
+
+
+@async_test(run)
 async def test_new_leader_grants_a_full_ttl(scene: Scene) -> None:
     await scene.register("n1", ttl_check("c", 10))
     await scene.at(0)
