@@ -144,10 +144,11 @@ class Responder:
     ) -> AnswerPlan:
         """Choose one of the plan's CNAMEs, and follow it within the zone. May raise Unfinished."""
         alias = choose_alias(plan, self._clock.token)
-        assert alias.outside is not None
+        target = alias.outside
+        assert target is not None
         if alias.rotations:
             alias = choose(alias.rotations, self._clock.token)
-        elif question.type != wire.CNAME and alias.outside.lower().endswith(self._domains):
+        elif question.type != wire.CNAME and target.lower().endswith(self._domains):
             alias = self._follow_alias(alias, question, udp, is_resumed, client)
         return replace(alias, lacks=tuple(dict.fromkeys(plan.lacks + alias.lacks))) if plan.lacks else alias
 
