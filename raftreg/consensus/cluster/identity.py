@@ -294,7 +294,7 @@ def write_identity(path: Path, identity: Identity, disk: Disk) -> None:
 
 
 def _decode_meta(path: Path, disk: Disk) -> Identity:
-    value: Any = read_checked(path, META_MAGIC, META_VERSION, REMEDY, disk=disk)
+    value = read_checked(path, META_MAGIC, META_VERSION, REMEDY, disk=disk)
     match value:
         case {
             "name": str(name),
@@ -306,6 +306,8 @@ def _decode_meta(path: Path, disk: Disk) -> Identity:
             "outdated": str() | None as outdated,
             **others,
         }:
+            # Older releases do not write these.
+            optional: dict[Any, Any] = others
             return Identity(
                 name,
                 incarnation,
@@ -314,12 +316,11 @@ def _decode_meta(path: Path, disk: Disk) -> Identity:
                 genesis,
                 log_begun,
                 outdated,
-                # Older releases do not write these.
-                recovered=others.get("recovered") is True,
-                encrypted=others.get("encrypted") is True,
-                predecessors=tuple(others.get("predecessors", ())),
-                spared=others.get("spared"),
-                halted=others.get("halted"),
+                recovered=optional.get("recovered") is True,
+                encrypted=optional.get("encrypted") is True,
+                predecessors=tuple(optional.get("predecessors", ())),
+                spared=optional.get("spared"),
+                halted=optional.get("halted"),
             )
     raise Damaged(str(path), 0, "unexpected fields", REMEDY)
 
