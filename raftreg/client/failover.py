@@ -22,7 +22,7 @@ _BACKOFF_S: Final = 1.0  # backoff after the first failure; doubles with each fu
 _BACKOFF_MAX_S: Final = 30.0
 
 
-@dataclass(slots=True, eq=False, weakref_slot=True)
+@dataclass(slots=True, eq=False)
 class KnownNode:
     """A node's URL and backoff state."""
 

@@ -9,7 +9,6 @@ import ssl
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
-from functools import partial
 from typing import Any, Final, NoReturn, Protocol
 from weakref import WeakSet
 
@@ -18,7 +17,6 @@ from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
 from raftreg.client.core.lock_waiters import LockWaiters
-from raftreg.client.core.node_monitor import NodeMonitor
 from raftreg.client.core.watch import WatchSupervisor, run_blocking
 from raftreg.client.errors import Unavailable, Unknown
 from raftreg.client.failover import (
@@ -34,7 +32,6 @@ from raftreg.client.failover import (
     set_reset_on_close,
 )
 from raftreg.clock import Clock
-from raftreg.errors import ConfigError
 from raftreg.formats.addresses import Address, request_target
 from raftreg.runtime.redaction import redact
 from raftreg.tls.client import rejects_client, why_refused
@@ -141,7 +138,6 @@ class Requests(Sender[ProgramAttempt]):
         self._resolved_at: dict[Address, float] = {}
         self._background: set[asyncio.Task[None]] = set()
         self._connect_s = _TLS_CONNECT_S if any(url.startswith("https:") for url in urls) else _CONNECT_S
-        self._monitor = NodeMonitor(self.nodes, clock, self._ping)
         self.urls = tuple(urls)
         self.lock_waiters = LockWaiters()
         self.watches = WatchSupervisor(clock)
@@ -191,8 +187,7 @@ class Requests(Sender[ProgramAttempt]):
             )
 
     def _take_pools(self) -> list[_ConnectionPool]:
-        pools: list[_ConnectionPool | None] = [self._monitor, self._session, self.service_sessions]
-        self._monitor = NodeMonitor(self.nodes, self.clock, self._ping)
+        pools: list[_ConnectionPool | None] = [self._session, self.service_sessions]
         self._session = None
         self.service_sessions = None
         return [pool for pool in pools if pool is not None]
@@ -251,13 +246,11 @@ class Requests(Sender[ProgramAttempt]):
         self, node: KnownNode, request: RegistryRequest, timeout_s: float
     ) -> Reply | NodeFailure:
         """Send a read to one node, without failover. Raises Refused or Denied as `send` does."""
-        self.require_loop()
         self._counts["requests"] += 1
         self._counts["tries"] += 1
         try:
-            async with asyncio.timeout(timeout_s) as limit:
-                with self._monitor.waiting_at(node, partial(_expire, limit)):
-                    result = await self._try(node, request, request.headers)
+            async with asyncio.timeout(timeout_s):
+                result = await self._try(node, request, request.headers)
         except TimeoutError:
             result = NodeFailure("did not respond in time", is_definite=False)
         if isinstance(result, NodeFailure):
@@ -290,16 +283,7 @@ class Requests(Sender[ProgramAttempt]):
                 if failure is not None:
                     raise aiohttp.ClientError(failure.why)
                 self._accepted(reply, asked)  # raises the node's rejection
-            self._monitor.postpone_ping(node)
-            with self._monitor.waiting_at(node, response.close):
-                yield response
-
-    async def _ping(self, node: KnownNode) -> bool:
-        """Return whether the node responds. It neither limits nor sheds requests for this path."""
-        try:
-            return isinstance(await self._exchange(node, RegistryRequest("GET", "/livez"), {}), Reply)
-        except ConfigError:
-            return False  # The watches report unusable credentials.
+            yield response
 
     def _begin(self, node: KnownNode, request: RegistryRequest, headers: Mapping[str, str]) -> ProgramAttempt:
         return asyncio.create_task(self._try(node, request, headers))
@@ -382,7 +366,6 @@ class Requests(Sender[ProgramAttempt]):
             if isinstance(cause, ssl.SSLError) and rejects_client(cause):
                 return NodeFailure(_tls_reason(cause), is_definite=True)
             return NodeFailure(f"broke off: {redact(str(error)) or type(error).__name__}", is_definite=False)
-        self._monitor.postpone_ping(node)
         return find_failure(reply, request) or reply
 
     @staticmethod
@@ -409,11 +392,6 @@ all_transports: Final[WeakSet[Requests]] = WeakSet()
 
 def _blocking(request: RegistryRequest, index: int, wait_s: float) -> RegistryRequest:
     return replace(request, parameters={**request.parameters, "index": index, "wait": f"{wait_s:.3f}s"})
-
-
-def _expire(limit: asyncio.Timeout) -> None:
-    if not limit.expired():
-        limit.reschedule(asyncio.get_running_loop().time())
 
 
 def _is_ip_address(host: str) -> bool:
