@@ -21,6 +21,13 @@ def _blocks(page, heading):
     return re.findall(r"^```sh\n(.*?)^```$", section, re.DOTALL | re.MULTILINE)
 
 
+def _readiness(node):
+    try:
+        return node.get("/readyz").text
+    except OSError:
+        return ""
+
+
 class Site:
     """Three hosts as the production guide sets them up, with a lock and an instance registered through each."""
 
@@ -91,6 +98,7 @@ class Site:
         """Run the commands of a block on a node's host."""
         block = block.replace("/var/lib/raftreg", str(node.data))
         block = block.replace("/etc/raftreg/raftreg.toml", str(node.data.with_suffix(".toml")))
+        block = block.replace("https://10.0.0.1:8501", f"127.0.0.1:{self.nodes[0].http}")
         for line in block.splitlines():
             match shlex.split(line.removeprefix("sudo ")):
                 case ["systemctl", "start", "raftreg"]:
@@ -102,15 +110,16 @@ class Site:
                 case ["mv", source, target]:
                     Path(source).rename(target)
                 case ["raftreg", *words]:
-                    self._raftreg(words, node)
+                    self._raftreg(words)
                 case _:
                     pytest.fail(f"unknown command: {line}")
 
-    def _raftreg(self, words, node):
+    def _raftreg(self, words):
         if "--from-this-node" in words:
             # The response to the prompt, which needs a terminal.
             words += ["--yes-i-understand", self.cluster_id]
-        environ = {"RAFTREG_HTTP_ADDR": f"127.0.0.1:{node.http}", "CONSUL_HTTP_TOKEN": self.token}
+        addresses = ",".join(f"127.0.0.1:{node.http}" for node in self.nodes)
+        environ = {"RAFTREG_HTTP_ADDR": addresses, "CONSUL_HTTP_TOKEN": self.token}
         result = CliRunner().invoke(raftreg, words, env=environ)
         # A busy machine gets warnings from doctor.
         assert result.exit_code in ((0, 3) if words == ["doctor"] else (0,)), result.output
@@ -127,10 +136,11 @@ class Site:
 
     def add_the_others(self):
         n1, n2, n3 = self.nodes
-        start_empty, add = _blocks("recovery.md", "Add the other nodes again")
+        *steps, add = _blocks("recovery.md", "Add the other nodes again")
         self.check_data(n1, ["n1"])
-        self.run(start_empty, n2)
-        self.run(start_empty, n3)
+        for step in steps:
+            self.run(step, n2)
+            self.run(step, n3)
         self.run(add, n1)
         self.check_data(n3, ["n1", "n2", "n3"])
         assert 3 == len(self.call(n3, "GET", "/v1/status/peers"))
@@ -148,6 +158,11 @@ def test_recover_from_a_lost_quorum(site):
     old_token = site.lock(n1, "before")
     n2.kill()
     n3.kill()
+    # A supervisor restarts the nodes on empty disks, and they learn the old cluster's ID.
+    for node in (n2, n3):
+        node.data.rename(f"lost-{node.name}")
+        node.start()
+    wait_until("two pending nodes", lambda: all(site.cluster_id in _readiness(node) for node in (n2, n3)))
     for block in _blocks("recovery.md", "Recover from a lost quorum"):
         site.run(block, n1)
     site.add_the_others()
