@@ -25,6 +25,7 @@ from raftreg.consensus.cluster.identity import (
 )
 from raftreg.consensus.cluster.seen_starts import SeenStarts
 from raftreg.consensus.cluster.succession import PREDECESSORS_MAX, running_members
+from raftreg.consensus.core.member import ROLLED_BACK_HINT
 from raftreg.consensus.core.raft import Raft
 from raftreg.consensus.environment import Callbacks
 from raftreg.consensus.members import APP, CONFIG, NO_OP, Members, name_of
@@ -59,6 +60,17 @@ class Survivor(FrozenStruct, frozen=True):
     written_at: float
     outdated: str | None = None  # set if a peer reported a newer process of this member
     predecessors: tuple[str, ...] = ()  # the clusters that its own cluster has replaced
+    halted: str | None = None  # its evidence of two histories
+
+    @property
+    def is_empty_replacement(self) -> bool:
+        """Whether it is a pending node that has received only the genesis entry."""
+        return self.last_index == 1 and self.member_id not in self.members.all
+
+    @property
+    def was_outvoted(self) -> bool:
+        """Whether it halted because a majority lacks entries that it has committed."""
+        return self.halted is not None and ROLLED_BACK_HINT in self.halted
 
     @property
     def place(self) -> tuple[int, int]:
@@ -170,6 +182,7 @@ class LockedDataDir:
                 written_at=_written_at(self.path),
                 outdated=identity.outdated,
                 predecessors=identity.predecessors,
+                halted=identity.halted,
             )
         finally:
             raft.close()

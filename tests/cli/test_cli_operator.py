@@ -297,7 +297,7 @@ def test_recover_requires_the_most_current_directory(tmp_path: Path) -> None:
     assert 1 == refused.exit_code
     assert f"{ahead} has a newer Raft log than {behind}" in refused.stderr
     assert (
-        f"To recover from it, run `raftreg recover --from-this-node --data-dir {ahead}`."
+        f"To recover from n1, run `raftreg recover --from-this-node --data-dir {ahead}`."
         in recover(*both).stdout
     )
 

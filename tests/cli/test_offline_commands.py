@@ -1,5 +1,6 @@
 """`raftreg init --from-snapshot` and `raftreg recover`, on data directories without a running node."""
 
+import asyncio
 import os
 import shutil
 from pathlib import Path
@@ -11,10 +12,12 @@ from raftreg.access.resolver import FILE as AGENT_TOKENS
 from raftreg.api.schema.snapshot_archive import Meta, pack
 from raftreg.cli.root import raftreg
 from raftreg.clock import SystemClock
+from raftreg.consensus.cluster.identity import open_data_dir
+from raftreg.consensus.core.member import ROLLED_BACK_HINT
 from raftreg.registry.recovery import RecoveryDirectory
 from raftreg.state import State
 from raftreg.state.restore import first_index_at
-from tests.registry.test_recovery import contents
+from tests.registry.test_recovery import contents, on_node, write_some
 
 INIT = "init --node n1 --data-dir data --from-snapshot backup.snap"
 NOBODY = 65534
@@ -86,6 +89,21 @@ def test_only_a_comparison_calls_a_directory_the_newest():
     shutil.copytree("data", "copy")
     assert "newest" not in run("recover --data-dir data")
     assert "n1 has the newest" in run("recover --data-dir data --data-dir copy")
+
+
+@pytest.mark.real_time
+def test_an_outvoted_survivor_is_preferred_to_an_image_with_a_higher_term():
+    run(INIT)
+    shutil.copytree("data", "image")
+    on_node(Path("image"), write_some)
+    survivor = open_data_dir(Path("data"), "n1", SystemClock())
+    survivor.halt(ROLLED_BACK_HINT)
+    asyncio.run(survivor.close())
+
+    assert "--from-this-node --data-dir data`" in run("recover --data-dir image --data-dir data")
+    command = f"recover --from-this-node --yes-i-understand {survivor.identity.cluster_id}"
+    assert "Recover from data" in run(f"{command} --data-dir image --data-dir data", exit_code=1)
+    assert "is the only voter" in run(f"{command} --data-dir data --data-dir image")
 
 
 @pytest.mark.parametrize("wall_s", [0.0, 1e12])

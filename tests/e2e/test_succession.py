@@ -39,7 +39,10 @@ def test_old_members_halt_until_they_are_resumed(tmp_path: Path) -> None:
         for node in old_members:
             node.start()
         for node in old_members:
-            assert "which `raftreg recover` has replaced" in exit_line(node)
+            message = exit_line(node)
+            assert "which `raftreg recover` has replaced" in message
+            assert f"raftreg snapshot save FILE --data-dir {node.data}" in message
+            assert f"note: {node.name} has halted" in recover(node)
 
         cluster["n1"].kill()
         cluster["n2"].start()
@@ -50,6 +53,22 @@ def test_old_members_halt_until_they_are_resumed(tmp_path: Path) -> None:
             recover(node, "--resume")
         cluster.start("n2", "n3")
         assert "paid" == cluster["n2"].get("/v1/kv/order?raw").text
+
+
+def test_a_node_that_lost_its_disk_cannot_be_recovered(tmp_path: Path) -> None:
+    """Its successor would be empty, and would halt the members that have the data."""
+    with keyed_cluster(tmp_path) as cluster:
+        cluster.start()
+        node = cluster["n3"]
+        cluster_id = str(read_identity(node.data).cluster_id)
+        node.kill()
+        node.data.rename(tmp_path / "lost")
+        node.start()
+        wait_until("n3 is pending", lambda: "raftreg operator raft replace n3" in node.log.read_text())
+        node.kill()
+        assert "has none of the cluster's data" in recover(node)
+        output = recover(node, "--from-this-node", "--yes-i-understand", cluster_id, exit_code=1)
+        assert "has none of the cluster's data" in output
 
 
 def test_mistaken_recovery_halts_only_the_recovered_node(tmp_path: Path) -> None:

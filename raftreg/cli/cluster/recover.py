@@ -20,6 +20,10 @@ _COLUMNS = (
     *("Keys", "Services", "Sessions"),
 )
 _WIDE_COLUMNS = ("Cluster", "Its term", "Snapshot", "Members", "Services", "Sessions")
+_NO_DATA = (
+    "{name} started with an empty directory, and has none of the cluster's data. Recover from another node, or "
+    "from a backup with `raftreg init --from-snapshot FILE`."
+)
 
 
 @click.command(short_help="Rebuild a cluster from one node's data after the quorum is permanently lost.")
@@ -76,6 +80,8 @@ def recover(
             click.echo(f"\nNothing was changed. {_next_step(data_dirs)}")
             return
         _check_first_newest(data_dirs)
+        if first.survivor.is_empty_replacement:
+            raise CommandFailed(_NO_DATA.format(name=first.survivor.name))
         _warn(first)
         is_running = _warn_if_running(first)
         _confirm(first.survivor.cluster_id, word)
@@ -127,6 +133,8 @@ def _show(data_dirs: list[RecoveryDirectory], as_json: bool, wide: bool) -> None
     for one in data_dirs:
         if one.survivor.outdated is not None:
             table.say(f"note: {one.survivor.path} is an outdated copy: {one.survivor.outdated}")
+        if one.survivor.halted is not None:
+            table.say(f"note: {one.survivor.name} has halted. {one.survivor.halted}")
 
 
 def _plain(cell: object) -> object:
@@ -134,11 +142,15 @@ def _plain(cell: object) -> object:
 
 
 def _newest_directory(data_dirs: list[RecoveryDirectory]) -> RecoveryDirectory:
-    """Return the directory with the newest Raft log, among those of the same cluster as the first."""
+    """Return the directory with the newest Raft log, among those of the same cluster as the first.
+
+    Nodes that were restored from old images reach a higher term with their first election. So terms do not count
+    against the node that they outvoted.
+    """
     cluster_id = data_dirs[0].survivor.cluster_id
     return max(
         (one for one in data_dirs if one.survivor.cluster_id == cluster_id),
-        key=lambda one: one.survivor.place,
+        key=lambda one: (one.survivor.was_outvoted, one.survivor.place),
     )
 
 
@@ -147,22 +159,37 @@ def _next_step(data_dirs: list[RecoveryDirectory]) -> str:
     command = f"raftreg recover --from-this-node --data-dir {shlex.quote(str(best.path))}"
     compared = [one.survivor.name for one in data_dirs if one.survivor.cluster_id == best.cluster_id]
     unseen = [name for name in data_dirs[0].members() if name not in compared]
+    if best.is_empty_replacement:
+        return _NO_DATA.format(name=best.name)
+    if best.was_outvoted:
+        return f"{_outvoted_advice(best.name)}\nTo keep the writes of {best.name}, run `{command}`."
     lines = []
     if len(compared) > 1:
         lines.append(f"Of these directories, {best.name} has the newest Raft log.")
     if unseen:
         lines += [
             f"The log of {best.name} ends in term {best.last_term}, at entry {best.last_index}.",
-            f"If the data of {' or '.join(unseen)} has survived too, run this command there. Choose the highest "
-            "term, and then the highest entry.",
+            f"If the data of {' or '.join(unseen)} has survived too, run this command there. Unless it advises "
+            "otherwise, choose the highest term, and then the highest entry.",
         ]
     return "\n".join([*lines, f"To recover from {best.name}, run `{command}`."])
+
+
+def _outvoted_advice(name: str) -> str:
+    return (
+        f"{name} has committed writes that the majority lacks, even if their term is higher. "
+        "A recovery keeps only one side's writes, so save a backup of both first."
+    )
 
 
 def _check_first_newest(data_dirs: list[RecoveryDirectory]) -> None:
     """Raise CommandFailed if another directory has a newer Raft log than the first."""
     first = data_dirs[0].survivor
     best = _newest_directory(data_dirs).survivor
+    if best.was_outvoted and not first.was_outvoted:
+        raise CommandFailed(
+            f"{_outvoted_advice(best.name)} Recover from {best.path}, or omit it and lose its writes."
+        )
     if best.place > first.place:
         raise CommandFailed(
             f"{best.path} has a newer Raft log than {first.path}: recover from it, or omit it and "
@@ -205,7 +232,7 @@ def _print_next_steps(one: RecoveryDirectory, cluster_id: str, previous: Path) -
     click.echo(
         f"\n{name} is the only voter of the new cluster {cluster_id}. Its old files are in {previous}; "
         "delete them once the cluster works.\n"
-        f"Start {name} as before. Then stop the other nodes, and move their data directories away.\n"
-        f"Start them with the Raft address of {name} in --join, "
+        f"Start {name} as before. Then stop all other nodes, and move their data directories away.\n"
+        f"Only then start them with the Raft address of {name} in --join, "
         "and add each with `raftreg operator raft add NAME`."
     )

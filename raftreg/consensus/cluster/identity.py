@@ -164,8 +164,9 @@ class DataDir(MutableStruct):
 
 def halted_error(path: Path, reason: str) -> Halted:
     return Halted(
-        f"This node has halted, and keeps its data. {reason} To start it with its data again, first stop the nodes "
-        f"with the other history, and then run `raftreg recover --resume --data-dir {path}`."
+        "This node has halted, and keeps its data. It may have acknowledged writes that the other history lacks, so "
+        f"first run `raftreg snapshot save FILE --data-dir {path}`. {reason} To start this node with its data again, "
+        f"stop the nodes with the other history, and then run `raftreg recover --resume --data-dir {path}`."
     )
 
 
