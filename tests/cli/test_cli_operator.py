@@ -349,11 +349,12 @@ def test_status_advises_an_upgrade_for_a_member_that_is_too_old(
     assert "note: c is down. Restart it" in served.invoke("status").stdout
 
     reason = "b rejected this node: the cluster is at feature level 11: upgrade raftreg on c"
+    note = {"ID": "too-old", "Text": reason, "Values": {}}
     fetch_row = cluster_commands._fetch_row
 
     def fetch_row_with_old_c(member, own, client):
         row = fetch_row(member, own, client)
-        return replace(row, view=own | {"TooOld": reason}) if row.name == "c" else row
+        return replace(row, view=own | {"Notes": [note]}) if row.name == "c" else row
 
     monkeypatch.setattr(cluster_commands, "_fetch_row", fetch_row_with_old_c)
     output = served.invoke("status").stdout

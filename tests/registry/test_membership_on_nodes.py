@@ -221,7 +221,8 @@ async def check_recovery(hosts: Hosts, log: pytest.LogCaptureFixture) -> None:
 
     def make_cluster() -> None:
         with RecoveryDirectory(hosts.directory / "n1", SystemClock()) as remains:
-            remains.make_cluster()
+            # As `raftreg recover` does. It cannot tell pending nodes from voters, so it retires nobody.
+            remains.make_cluster(supersedes=not remains.running_majority())
 
     await asyncio.to_thread(make_cluster)
     told = [f"{name} (127.0.0.1:{hosts.ports[name]}) rejected this node" for name in ("n2", "n3")]
