@@ -6,7 +6,7 @@ import signal
 import subprocess
 import sys
 import uuid
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -90,6 +90,9 @@ class Command:
 
     def type(self, keys):
         os.write(self._keyboard, keys)
+
+    def foreground_group(self):
+        return os.tcgetpgrp(self._keyboard)
 
     def log(self):
         return (self._folder / "log").read_text()
@@ -194,6 +197,27 @@ def test_shutdown_behind_a_start_script_is_awaited(command, tmp_path, number):
     (tmp_path / "finish").touch()
     assert (command.row.sigterm if number == signal.SIGTERM else command.row.ctrl_c) == command.outcome()
     assert (tmp_path / "finished").exists()
+
+
+@pytest.mark.parametrize("command", ["run"], indirect=True)
+def test_a_server_that_only_sets_terminal_modes_does_not_get_the_terminal(command, tmp_path):
+    """Otherwise Ctrl-C would skip the drain, and a background job would be paused."""
+    command.start(f"stty -echo && {{ {SLEEP}; }}", AT_TERMINAL)
+    started_child(tmp_path)
+    assert command.process.pid == command.foreground_group()
+
+
+@needs_pid_1
+@pytest.mark.parametrize(
+    "words", ["snapshot save backups/ --every 1h --then", "mesh certs web --dir . --exec"]
+)
+def test_other_commands_with_a_handler_reap_orphans_as_pid_1(cli, node, tmp_path, words):
+    assert 0 == cli.run("mesh", "enable").exit_code
+    with closing(Command(COMMANDS["watch"]._replace(words=words), node, tmp_path)) as command:
+        command.start("(sleep 0.5 &); echo $$ >pid", AS_PID_1)
+        started_child(tmp_path)
+        (pid_1,) = children(command.process.pid)
+        assert wait_until("the orphan is reaped", lambda: not children(pid_1), 20)
 
 
 @needs_pid_1

@@ -1,6 +1,9 @@
 """`raftreg kv rule` drops neither history nor validation without a word."""
 
 import json
+import pty
+import subprocess
+import sys
 
 import pytest
 
@@ -36,6 +39,16 @@ def test_a_loss_needs_confirmation_at_a_terminal(cli, node, monkeypatch, verb, f
     monkeypatch.setattr("raftreg.cli.kv.rules._is_terminal", lambda: True)
     cli.run("kv", "rule", verb, "app/", "--history", "5", *flags, given=typed + b"\n")
     assert history == stored(node)["History"]
+
+
+def test_a_script_that_captures_the_output_gets_no_invisible_question(node):
+    command = [sys.executable, "-m", "raftreg", "kv", "rule", "set", "app/", "--http-addr", node.address]
+    keyboard, terminal = pty.openpty()
+    with open(keyboard, "wb", buffering=0) as keys, open(terminal, "rb") as stdin:
+        keys.write(b"n\n")  # so that a question fails the test at once
+        result = subprocess.run(command, stdin=stdin, capture_output=True, check=True, timeout=60)
+    assert b"from 50 to 10 versions" in result.stderr
+    assert 10 == stored(node)["History"]
 
 
 def test_update_keeps_the_other_options(cli, node):

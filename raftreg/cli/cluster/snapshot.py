@@ -22,6 +22,7 @@ from raftreg.cli.common.options import DATACENTER, CommandGroup, datacenter, htt
 from raftreg.cli.common.output import progress
 from raftreg.cli.common.transport import NO_LEADER, Client, CommandFailed, Timeouts
 from raftreg.cli.supervisor.child import run_handler
+from raftreg.cli.supervisor.signals import reap_orphans_as_pid_1
 from raftreg.clock import Clock, SystemClock
 from raftreg.config.parsers import parse_timeout
 from raftreg.consensus.storage.atomic_files import sync_directory
@@ -217,7 +218,8 @@ def save(
     if every_s is None:
         job.finish(job.save())
         return
-    # PID 1 ignores SIGTERM unless it has a handler.
+    reap_orphans_as_pid_1()
+    # SIGTERM is the normal way to stop, so it exits with 0.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         _save_periodically(job, every_s)

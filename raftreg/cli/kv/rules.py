@@ -175,7 +175,8 @@ def _announce(sentences: list[str], *, yes: bool) -> None:
 
 
 def _is_terminal() -> bool:
-    return sys.stdin is not None and sys.stdin.isatty()
+    """Return whether a user can both see a question and answer it."""
+    return all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))
 
 
 def _show_stored(prefix: str, response: CommandResponse, *, as_json: bool) -> None:

@@ -15,6 +15,7 @@ from raftreg.cli.common.outages import CommandWatchState
 from raftreg.cli.common.transport import Client, CommandFailed, Timeouts
 from raftreg.cli.mesh.certificate_directory import CertificateDirectory
 from raftreg.cli.supervisor.child import DeadlinePassed, run_handler
+from raftreg.cli.supervisor.signals import reap_orphans_as_pid_1
 from raftreg.errors import ConfigError, Refused
 from raftreg.mesh.names import DISABLED, check_name
 
@@ -116,6 +117,7 @@ def certs(name: str, directory: str, command: str | None, once: bool, http_addr:
     if not directory:
         raise ConfigError("--dir is empty: give a directory")
     client = client_for(http_addr, _TIMEOUTS)
+    reap_orphans_as_pid_1()
     with suppress(KeyboardInterrupt), closing(CertificateDirectory(Path(directory).expanduser())) as target:
         renewal = _Renewal(client, name, target, command)
         renewal.fetch()

@@ -4,7 +4,7 @@
 - A shutdown lasts until the whole group has exited. Only a deadline, such as that of a lock, cuts it short.
 - If the child exits by itself, what it has started in the background keeps running.
 - If this process is killed, a watchdog process terminates the group.
-- The child gets the terminal when it first uses it.
+- The child gets the terminal when it first needs it.
 
 Everything here must be called in the main thread, which handles the signals.
 """

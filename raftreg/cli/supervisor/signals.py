@@ -25,6 +25,7 @@ class Forwarding:
     to_child: frozenset[int] = frozenset()
     # Any other signal that is ignored, as by `nohup`, stays ignored, also by the child.
     even_if_ignored: frozenset[int] = frozenset()
+    ignored: frozenset[int] = frozenset()  # by this process and the child
 
 
 # For `watch` and `--exec`.
@@ -41,6 +42,8 @@ SERVER: Final = Forwarding(
     to_group=frozenset({signal.SIGQUIT, signal.SIGTSTP, signal.SIGCONT}),
     to_child=frozenset(signal.valid_signals() - _NOT_FORWARDED),
     even_if_ignored=STOPS,
+    # A server may set the terminal's modes without owning it. As the owner, it would get Ctrl-C before the drain.
+    ignored=frozenset({signal.SIGTTOU}),
 )
 
 
@@ -56,6 +59,7 @@ def queued_signals(forwarding: Forwarding) -> Iterator["queue.SimpleQueue[int]"]
         number: signal.signal(number, lambda number, _: received.put(number))
         for number in handled | forwarding.even_if_ignored | {signal.SIGCHLD}
     }
+    previous |= {number: signal.signal(number, signal.SIG_IGN) for number in forwarding.ignored}
     try:
         yield received
     finally:
