@@ -13,7 +13,14 @@ from raftreg.access.authorizer import Authorizer, RequiredPermission
 from raftreg.errors import Refused
 from raftreg.model import REGISTERED_AT, SERF_HEALTH, SERVER_SERVICE, Check, Node, Service
 from raftreg.model.acl_rules import WRITE
-from raftreg.model.instances import SERVICE_MAINTENANCE, SOURCE, ZERO_WEIGHT, fold_address, service_source
+from raftreg.model.instances import (
+    SERVICE_MAINTENANCE,
+    SOURCE,
+    ZERO_WEIGHT,
+    fold_address,
+    is_machine_maintenance,
+    service_source,
+)
 from raftreg.state import State
 from raftreg.state.aliases import HIDES_NODE, allowed_services, option
 from raftreg.state.catalog import Catalog, destinations
@@ -28,7 +35,6 @@ Record = TypeVar("Record", Service, Check)
 # The services that a transaction registers, by folded node name and ID.
 Registered = dict[tuple[str, str], Service]
 
-_NODE_CHECKS: Final = (SERF_HEALTH, "_node_maintenance")
 _SERVICE_CHECK: Final = "service:"
 _SUFFIXES_MAX: Final = 3  # lookups by ID strip at most this many suffixes
 
@@ -270,7 +276,7 @@ def _is_reserved(check: Check) -> bool:
         # The ID has the address as a suffix if another check has taken the plain one.
         own = SERVICE_MAINTENANCE + check.service_id, ZERO_WEIGHT + check.service_id
         return check.id not in own and check.id.rpartition(MARK)[0] not in own
-    return check.id in _NODE_CHECKS
+    return check.id == SERF_HEALTH or is_machine_maintenance(check.id)
 
 
 def _require_alias(authorizer: Authorizer, alias: Check) -> None:

@@ -52,3 +52,29 @@ async def test_maintenance_of_another_host_needs_write_on_all_its_nodes(node, *,
     await drain(node)
     await grant(node, "".join(rule("node", name) for name in ("n1", *nodes)))
     assert status == (await call(node, "PUT", f"/v1/raftreg/maintenance?enable=false&host={ADDRESS}")).status
+
+
+@async_test(run)
+async def test_service_cannot_block_a_hosts_maintenance_by_taking_its_id(node):
+    await furnish(node)
+    await grant(node, rule("service", "orders"))
+    body = {"Name": "orders", "Check": {"CheckID": f"_node_maintenance~{ADDRESS}", "TTL": "1h"}}
+    await call(node, "PUT", "/v1/agent/service/register", body)
+    await grant(node, rule("node", "n1"))
+    assert 200 == (await call(node, "PUT", f"/v1/raftreg/maintenance?enable=true&host={ADDRESS}")).status
+
+
+@pytest.mark.parametrize("action", ["pass/disk", "deregister/disk", "register"])
+@async_test(run)
+async def test_service_cannot_change_the_check_of_its_host(node, *, action):
+    await furnish(node)
+    await grant(node, rule("node", "n1") + rule("service", "orders"))
+    await call(node, "PUT", "/v1/agent/service/register", {"Name": "orders"})
+    disk = {"Name": "disk", "TTL": "1h"}
+    await call(node, "PUT", "/v1/agent/check/register?sender=host", disk)
+    await grant(node, rule("service", "orders"))
+    reply = await call(node, "PUT", f"/v1/agent/check/{action}", disk | {"ServiceID": "orders"})
+    assert 403 == reply.status
+    assert ["critical"] == [
+        check.status for check in node.registry.state.catalog.host("n1").host_checks.values()
+    ]

@@ -188,3 +188,14 @@ async def test_parameters_are_trimmed_except_in_configurations():
         assert [] == await hosts(node)
         await node.form("POST", "v1/cs/configs", dataId="a", group="G", content=" x\n")
         assert " x\n" == (await node.form("GET", "v1/cs/configs", dataId="a", group="G")).text
+
+
+async def test_instance_that_is_updated_during_its_hosts_maintenance_returns_afterwards():
+    async with nacos_node() as node:
+        for ip in ("10.9.0.11", "10.9.0.12"):
+            await node.form("POST", V1, **WEB | {"ip": ip})
+        await node.api("PUT", "raftreg/maintenance?enable=true&host=10.9.0.11")
+        assert "ok" == (await node.form("PUT", V1, **WEB, weight=2)).text
+        assert ["10.9.0.12"] == [host["ip"] for host in await hosts(node) if host["enabled"]]
+        await node.api("PUT", "raftreg/maintenance?enable=false&host=10.9.0.11")
+        assert [True, True] == [host["enabled"] for host in await hosts(node)]

@@ -2,7 +2,7 @@
 
 from typing import Final, cast
 
-from raftreg.agent.hosts import has_host_check
+from raftreg.agent.hosts import gather_host_checks, has_host_check
 from raftreg.agent.registration import catch_up
 from raftreg.api.callers import HttpCaller
 from raftreg.api.context import ApiContext
@@ -128,6 +128,8 @@ async def _on_node_of_checks(context: ApiContext, request: Request, session: Ses
     names = set(session.check_ids()) - {SERF_HEALTH}
     if names:
         await catch_up(context)
+        named = (find_check(context, request, name) for name in sorted(names))
+        await gather_host_checks(context, [check for check in named if check is not None])
     found = {name: find_check(context, request, name) for name in sorted(names)}
     checks = {name: check for name, check in found.items() if check is not None}
     nodes = sorted({check.node for check in checks.values()})

@@ -250,3 +250,51 @@ async def test_instance_without_an_address_belongs_to_the_host_at_its_nodes_addr
             "a", "/v1/catalog/register", {"Node": "x", "Address": address, "Service": {"Service": "db"}}
         )
         assert (address == TWO) == bool(await passing(trio, "db"))
+
+
+@pytest.mark.parametrize("node", ["a", "b"])
+@pytest.mark.parametrize("service_ids", [("", "web"), ("web", "")])
+@async_test(run)
+async def test_check_that_gains_or_loses_its_service_id_is_replaced(trio, *, node, service_ids):
+    await two_hosts(trio)
+    first, second = service_ids
+    for host in (TWO, ONE):
+        await trio.put(node, CHECK, DISK | {"ServiceID": first, "Status": "critical"}, client=host)
+    await trio.put(node, CHECK, DISK | {"ServiceID": second}, client=ONE)
+    assert {ONE} == await passing(trio)
+    await trio.put(node, "/v1/agent/check/fail/disk", client=ONE)
+    assert not await passing(trio)
+
+
+@async_test(run)
+async def test_session_names_a_service_check_and_a_host_check_that_another_member_stores(trio):
+    await two_hosts(trio)
+    await trio.put("b", CHECK, DISK, client=ONE)
+    await trio.put("a", CHECK, DISK | {"Name": "app", "ServiceID": "web"}, client=ONE)
+    await trio.put("c", "/v1/session/create", {"Checks": ["disk", "app"]}, client=ONE)
+    assert ["a"] == [session["Node"] for session in await trio.rows("/v1/session/list")]
+    await trio.put("a", "/v1/agent/check/fail/disk", client=ONE)
+    assert not await trio.rows("/v1/session/list")
+
+
+@pytest.mark.parametrize("address", ["127.0.0.1", "localhost"])
+@pytest.mark.parametrize(
+    ("scope", "addressed", "probed"),
+    [("host", "10.0.0.1:8500", ONE), ("auto", PROXY, ONE), ("auto", "10.0.0.1:8500", "localhost")],
+)
+@async_test(run)
+async def test_instance_at_a_hosts_loopback_is_probed_there(trio, *, address, scope, addressed, probed):
+    await two_hosts(trio, scope)
+    body = {"Name": "db", "Address": address, "Check": {"TCP": "localhost:80", "Interval": "5s"}}
+    await trio.ask("a", "PUT", SERVICE, body, client=ONE, host=addressed)
+    assert f"{probed}:80" == catalog_of(trio).host("a").checks["service:db"].probe.options["TCP"]
+
+
+async def test_boot_script_may_end_maintenance_during_an_upgrade():
+    trio = Trio()
+    await trio.start(HOST_CHECKS - 1)
+    await two_hosts(trio, "auto")
+    assert 200 == (await trio.ask("a", "PUT", UNDRAIN, client=ONE, host=PROXY)).status
+    await trio.put("a", DRAIN + "&node=a")
+    reply = await trio.ask("a", "PUT", UNDRAIN, client=ONE, host=PROXY)
+    assert '"a" is still in maintenance' in reply.headers[HINT]

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from raftreg.agent import registration as agent
 from raftreg.agent.heartbeats import heartbeat, truncate_output
-from raftreg.agent.hosts import has_host_check, place_host_check
+from raftreg.agent.hosts import has_host_check, place_host_check, remove_namesakes
 from raftreg.agent.lookup import is_loopback_alias, unknown_check, vet_check
 from raftreg.agent.registration import catch_up, read_barrier, remove_check
 from raftreg.api.callers import HttpCaller, is_remote, source_address
@@ -19,11 +19,10 @@ from raftreg.api.endpoints.agent.remote_registrations import (
     expects_local_agent,
     hint_at_checks,
     hint_at_node_check,
-    instance_machine,
     registering_client,
     with_source,
 )
-from raftreg.api.endpoints.agent.scope import requesting_host
+from raftreg.api.endpoints.agent.scope import instance_machine, requesting_host
 from raftreg.api.endpoints.catalog import filtered_item, row_filter
 from raftreg.api.filter import FILTER_REFUSED, Filter, FilterError, FilterSyntaxError, selectors
 from raftreg.api.hints import quoted
@@ -75,6 +74,7 @@ async def register(context: ApiContext, request: Request) -> Response:
     """PUT /v1/agent/check/register: register a check of a service, of the sender's host or of this node."""
     body = decode_body(request.body, CHECK_DEFINITION)
     check = check_of(body, context.node_name)
+    given_id = check.id
     refuse_unprobed(context, request, (check,))
     # A TTL check's Status counts as a heartbeat. "critical" only spells out the initial value of every check.
     sets_status = check.type == "ttl" and check.status != "critical"
@@ -91,6 +91,7 @@ async def register(context: ApiContext, request: Request) -> Response:
         await catch_up(context)
         check = _machine_check(context, request, with_source(context, request, check, None))
         await agent.write_check(HttpCaller(context, request), check, sets_status=sets_status)
+    await remove_namesakes(HttpCaller(context, request), given_id, check)
     response = empty_response()
     if not check.service_id and not host_of(check) and expects_local_agent(context, request):
         hint_at_node_check(context, request, response)

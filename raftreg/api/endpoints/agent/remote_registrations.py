@@ -11,9 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftreg.agent.lookup import is_loopback_alias
-from raftreg.agent.machines import find_machine
 from raftreg.api.callers import (
-    HttpCaller,
     client_address,
     is_remote,
     source_address,
@@ -51,14 +49,6 @@ def default_address(context: ApiContext, request: Request) -> str | None:
     if is_loopback_alias(source) and own.startswith("127.") and source != own:
         return source if context.register_address == "client" else None
     return registering_client(context, request)
-
-
-async def instance_machine(context: ApiContext, request: Request, service: Service) -> str | None:
-    """Return the host that `localhost` stands for in this request's checks of `service`. None means the member."""
-    if not expects_local_agent(context, request):
-        return None
-    client = registering_client(context, request)
-    return await find_machine(HttpCaller(context, request), client, service, context.host_resolver.addresses)
 
 
 def from_host(

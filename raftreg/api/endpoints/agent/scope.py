@@ -6,14 +6,15 @@ request concerns the host only if it evidently came through a proxy on that host
 
 from raftreg.agent.hosts import is_application_host
 from raftreg.agent.lookup import is_loopback_alias
-from raftreg.api.callers import is_remote, source_address
+from raftreg.agent.machines import find_machine
+from raftreg.api.callers import HttpCaller, is_remote, source_address
 from raftreg.api.context import ApiContext
-from raftreg.api.endpoints.agent.remote_registrations import registering_client
+from raftreg.api.endpoints.agent.remote_registrations import expects_local_agent, registering_client
 from raftreg.api.hints import quoted
 from raftreg.errors import Refused
 from raftreg.http.message import Request, Response
-from raftreg.model import SERVER_SERVICE
-from raftreg.model.instances import LOOPBACK, UNKNOWN_HOST, fold_address
+from raftreg.model import SERVER_SERVICE, Service
+from raftreg.model.instances import LOOPBACK, UNKNOWN_HOST, fold_address, service_source
 from raftreg.model.probe_targets import is_loopback
 from raftreg.runtime import gateways
 from raftreg.state.queries import ServiceNodes
@@ -61,6 +62,17 @@ def _is_meant_for_local_agent(request: Request) -> bool:
         return request.query.get("sender") == "host"
     authority = request.headers.get("Host", "")
     return is_loopback(authority) or is_loopback(authority.rpartition(":")[0])
+
+
+async def instance_machine(context: ApiContext, request: Request, service: Service) -> str | None:
+    """Return the host that `localhost` stands for in this request's checks of `service`. None means the member."""
+    if not expects_local_agent(context, request):
+        return None
+    client = registering_client(context, request)
+    is_at_senders_loopback = is_loopback(service.address) and service_source(service) in ("", client)
+    if is_at_senders_loopback and _is_host_request(context, request) and not is_from_member(context, request):
+        return client
+    return await find_machine(HttpCaller(context, request), client, service, context.host_resolver.addresses)
 
 
 def member_addresses(context: ApiContext) -> set[str]:

@@ -26,9 +26,8 @@ from raftreg.api.endpoints.agent.remote_registrations import (
     hint_at_checks,
     hint_at_replaced,
     hint_at_unknown_host,
-    instance_machine,
 )
-from raftreg.api.endpoints.agent.scope import is_from_member
+from raftreg.api.endpoints.agent.scope import instance_machine, is_from_member
 from raftreg.api.endpoints.agent.sidecars import (
     register_sidecar,
     take_sidecar,
