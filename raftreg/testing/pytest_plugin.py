@@ -57,7 +57,19 @@ def _urls_of_clients() -> set[_Urls]:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addini(_OPTION, "start this many raftreg nodes, and point RAFTREG_HTTP_ADDR at them", default="0")
+    description = "start this many raftreg nodes, and point RAFTREG_HTTP_ADDR at them"
+    # pytest 9 rejects a TOML number for a string option. Before 8.4, it has no integer options.
+    if int(pytest.__version__.partition(".")[0]) >= 9:
+        parser.addini(_OPTION, description, type="int", default=0)
+    else:
+        parser.addini(_OPTION, description, default="0")
+
+
+def _node_count(config: pytest.Config) -> int:
+    with suppress(TypeError, ValueError, pytest.UsageError):  # pytest's own message may not name the option.
+        if (count := int(config.getini(_OPTION))) >= 0:
+            return count
+    raise pytest.UsageError(f"`{_OPTION}` must be a number of nodes without quotes, such as 1.")
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -66,15 +78,13 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     run = _TestRun()
     _runs.append(run)
     early_config.add_cleanup(lambda: _runs.remove(run))
-    size = str(early_config.getini(_OPTION))
-    if not size.isdecimal():
-        raise pytest.UsageError(f"`{_OPTION}` must be a number of nodes, such as 1, not {size!r}.")
-    if int(size) == 0:
+    size = _node_count(early_config)
+    if size == 0:
         return
     from raftreg.client.environment import TLS_VARIABLES
     from raftreg.testing.cluster import ThrowAwayCluster
 
-    cluster = ThrowAwayCluster(int(size))
+    cluster = ThrowAwayCluster(size)
     early_config.add_cleanup(cluster.close)
     cluster.start()
     run.session_cluster = cluster

@@ -59,6 +59,14 @@ def test_it(raftreg_session_cluster):
     assert [] == glob.glob(f"{tmp_path}/raftreg-test-*")
 
 
+@pytest.mark.skipif(pytest.version_tuple < (9,), reason="pytest 9 introduced this table")
+@pytest.mark.parametrize(("value", "expected"), [("1", 0), ("-1", 4), ('"many"', 4)])
+def test_the_option_is_a_number_in_pyproject_toml(tmp_path, value, expected):
+    (tmp_path / "pyproject.toml").write_text(f"[tool.pytest]\nraftreg_nodes = {value}\n")
+    status, printed = run_pytest(tmp_path, "def test_it(raftreg_session_cluster): pass")
+    assert expected == status, printed
+
+
 @pytest.mark.parametrize(("at_import", "in_test"), [("Client()", "None"), ("None", "Client()")])
 def test_a_client_of_the_shells_registry_causes_a_warning(tmp_path, node, at_import, in_test):
     text = f"""
