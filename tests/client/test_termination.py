@@ -68,3 +68,52 @@ with Client() as registry, registry.registered(**INSTANCE), registry.lock(KEY) a
     print(registry.kv.get(KEY).session == lock.session)
 """
     assert "True" == run(SETUP + program)
+
+
+def test_a_thread_that_notices_the_release_logs_no_loss(run):
+    program = """
+import logging
+from raftreg.client import LockLost
+from raftreg.client.process.shutdown import stopping
+logging.basicConfig(stream=sys.stdout, format="%(name)s: %(message)s")
+try:
+    with Client().lock(KEY) as lock:
+        stopping.before_termination()
+        wait_for(lambda: not lock.held)
+except LockLost:
+    print("stopped")
+"""
+    printed = run(program)
+    assert "stopped" in printed
+    assert "is lost" not in printed
+
+
+def test_uvicorn_releases_the_lock_of_a_task_that_the_lifespan_only_cancels(run, registry):
+    program = """
+import contextlib, fastapi, uvicorn
+from raftreg.client import plugins
+registry = AsyncClient()
+
+@registry.leader("cancelled", ttl=600)
+async def schedule():
+    os.kill(os.getpid(), signal.SIGTERM)
+    await asyncio.sleep(60)
+
+async def start_when_serving():
+    while not web.started:
+        await asyncio.sleep(0.01)
+    await schedule()
+
+@contextlib.asynccontextmanager
+async def lifespan(app):
+    async with registry:
+        task = asyncio.create_task(start_when_serving())
+        yield
+        task.cancel()
+
+app = fastapi.FastAPI(lifespan=plugins.starlette.registered(**INSTANCE, inner=lifespan, registry=registry))
+web = uvicorn.Server(uvicorn.Config(app, log_level="warning"))
+web.run([server])
+"""
+    run(SETUP + program, exit_code=-signal.SIGTERM)
+    assert registry.kv.get("cancelled") is None

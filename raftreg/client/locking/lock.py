@@ -315,8 +315,9 @@ class Lock:
         self._holder = None
         self._state.confirm()
         session.monitor(entry.modify_index, self._on_loss)
-        holding_sessions.add(session)
-        self._on_exit.callback(holding_sessions.discard, session)
+        assert self._task is not None
+        holding_sessions[session] = self._task
+        self._on_exit.callback(holding_sessions.pop, session)
         return True
 
     async def _valid_session(self) -> LockSession:
@@ -361,6 +362,8 @@ class Lock:
         self._report_loss(reason)
 
     def _report_loss(self, reason: str) -> None:
+        if self._session is not None and self._session.is_given_up:
+            return
         text = f"The lock {self.key!r} is lost, and another program may hold it. {reason}"
         log.error("%s", text)
         self._state.fail_without_warning(text)

@@ -46,6 +46,7 @@ class LockSession:
         self._seen_at = math.inf  # when a node last showed the key as held; infinite before it is acquired
         self._index = 0  # for the next blocking query on the key
         self._has_ended = False
+        self.is_given_up = False  # whether the program is releasing the lock because a signal ends it
         self._failing: set[_Step] = set()
         self._tasks: list[asyncio.Task[None]] = []
         self._on_loss: Callable[[str], None] | None = None
@@ -74,10 +75,6 @@ class LockSession:
         self._seen_at = self._clock.now()
         self._on_loss = on_loss
         self._start(self._watch_key)
-
-    def expect_loss(self) -> None:
-        """Do not report the loss of the key, because this program is giving it up."""
-        self._on_loss = None
 
     def stop(self) -> None:
         """Stop renewing and watching. The session remains in the registry."""
@@ -161,5 +158,5 @@ class LockSession:
 
     def _lose(self, reason: str) -> None:
         self.stop()
-        if self._on_loss is not None:
+        if self._on_loss is not None and not self.is_given_up:
             self._on_loss(reason)

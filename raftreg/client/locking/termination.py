@@ -27,8 +27,18 @@ log = logging.getLogger("raftreg.client")
 _TRANSFER_S: Final = 2.0
 _LOCK_DELAY_S: Final = 1.0
 _DESTROY_S: Final = 0.3  # The rest of the lock delay is for the process to end.
+_CANCELLED_HOLDERS_S: Final = 2.0
 
-holding_sessions: Final[set[LockSession]] = set()
+# Each with the task that has acquired its lock. An entry remains until the release has ended.
+holding_sessions: Final[dict[LockSession, asyncio.Task[object]]] = {}
+
+
+async def wait_for_cancelled_holders() -> None:
+    """Give the cancelled tasks of this event loop time to leave their blocks, which releases their locks."""
+    other_tasks = asyncio.all_tasks() - {asyncio.current_task()}
+    holders = [task for task in holding_sessions.copy().values() if task in other_tasks and task.cancelling()]
+    if holders:
+        await asyncio.wait(holders, timeout=_CANCELLED_HOLDERS_S)
 
 
 def _release_all() -> None:
@@ -62,7 +72,7 @@ async def _transfer(requests: Requests, session: LockSession) -> str | None:
         entry = entry_of(reply.json()[0])
         if entry.session != session.id:
             return None
-        session.expect_loss()
+        session.is_given_up = True
         body = json.dumps(transfer_operations(entry, successor)).encode()
         await requests.send(RegistryRequest("PUT", "/v1/txn", body=body), _TRANSFER_S)
     except RaftregError as error:

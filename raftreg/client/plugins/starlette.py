@@ -7,6 +7,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcon
 from typing import Any, Unpack
 
 from raftreg.client.client import AsyncClient
+from raftreg.client.locking.termination import wait_for_cancelled_holders
 from raftreg.client.plugins.instance_ids import declare
 from raftreg.client.plugins.workers import Options, registered_worker
 
@@ -44,6 +45,8 @@ def registered(
                     service,
                 )
                 raise
+        # uvicorn now ends the process with the signal, even if `inner` has not awaited the tasks that it cancelled.
+        await wait_for_cancelled_holders()
 
     return lifespan
 
