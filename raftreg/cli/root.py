@@ -53,6 +53,7 @@ _SECTIONS = {
         "recover": "cluster.recover",
     },
     "Access control": {"acl": "acl", "login": "login", "logout": "login"},
+    "Migrate": {"consul": "consul.group"},
     "Other": {"completion": "completion", "help": "root", "version": "root"},
 }
 _LAZY_COMMANDS = {

@@ -64,7 +64,7 @@ def acquire(node, key):
 
 def before_write(monkeypatch, number, action):
     """Call `action` just before the batch with that number, counted from 1, is sent."""
-    original, seen = kv_changes.BatchWriter._write, []
+    original, seen = kv_changes.BatchWriter.write, []
 
     def write(self, batch):
         seen.append(batch)
@@ -72,14 +72,14 @@ def before_write(monkeypatch, number, action):
             action()
         return original(self, batch)
 
-    monkeypatch.setattr(kv_changes.BatchWriter, "_write", write)
+    monkeypatch.setattr(kv_changes.BatchWriter, "write", write)
 
 
 def test_files_arrive_byte_for_byte_and_a_second_run_writes_nothing(cli, tmp_path, monkeypatch):
     source = fill(tmp_path / "in", FILES | {".git/config": b"token", "deep/.env": b"secret"})
     assert "no rule keeps the history" in cli.output("kv", "sync", source, "bytes")
     assert FILES == values(cli, "bytes/")
-    monkeypatch.delattr(kv_changes.BatchWriter, "_write")
+    monkeypatch.delattr(kv_changes.BatchWriter, "write")
     assert cli.output("kv", "sync", source, "bytes/", "--delete").startswith("nothing to change")
     assert "exported 5 keys" in cli.output("kv", "export", "bytes", "--dir", str(tmp_path / "out"))
     assert FILES == files_in(tmp_path / "out")
@@ -197,7 +197,7 @@ def test_a_single_write_does_not_overwrite_a_concurrent_one(cli, node, tmp_path,
 
 @pytest.mark.parametrize("cause", ["lost response", "interrupted"])
 def test_a_batch_with_an_unknown_outcome_is_reported_and_reverted(cli, tmp_path, monkeypatch, cause):
-    original = kv_changes.BatchWriter._write
+    original = kv_changes.BatchWriter.write
 
     def write(self, batch):
         index = original(self, batch)
@@ -207,7 +207,7 @@ def test_a_batch_with_an_unknown_outcome_is_reported_and_reverted(cli, tmp_path,
             raise Unreachable(cause)
         return index
 
-    monkeypatch.setattr(kv_changes.BatchWriter, "_write", write)
+    monkeypatch.setattr(kv_changes.BatchWriter, "write", write)
     cli.output("kv", "rule", "set", f"{cause}/")
     result = cli.run("kv", "sync", fill(tmp_path, {f"k{number}": b"" for number in range(100, 230)}), cause)
     assert f"changed 128 of 130 keys, and the outcome for 2 more is unknown: {cause}" in result.stderr

@@ -182,7 +182,7 @@ def fits_one_rollback(changes: Sequence[PlannedChange]) -> bool:
     return len(changes) <= ROLLBACK_KEYS_MAX and sum(map(_revert_size, changes)) <= ROLLBACK_BYTES_MAX
 
 
-class _BatchRejected(CommandFailed):
+class BatchRejected(CommandFailed):
     """The node responded that it did not apply a batch."""
 
 
@@ -215,18 +215,19 @@ class BatchWriter:
             with _sigterm_interrupts(), progress(lambda: status(len(self.applied))):
                 for batch in batches(changes):
                     self.uncertain = batch
-                    self.indexes.append(self._write(batch))
+                    self.indexes.append(self.write(batch))
                     self.applied += batch
                     self.uncertain = ()
         except KeyboardInterrupt:
             return "interrupted"
         except CommandFailed as failed:
-            if isinstance(failed, _BatchRejected):
+            if isinstance(failed, BatchRejected):
                 self.uncertain = ()
             return str(failed)
         return ""
 
-    def _write(self, batch: Sequence[PlannedChange]) -> int:
+    def write(self, batch: Sequence[PlannedChange]) -> int:
+        """Write one batch, and return its index. Raises BatchRejected if none of it was applied."""
         # These statuses mean that nothing was applied.
         accept = (200, 400, 403, 409, 413, 429, 507)
         first = batch[0]
@@ -246,9 +247,9 @@ class BatchWriter:
             response = self._client.put("/v1/txn", body, accept=accept, headers=self._headers)
             stale = [keys[place] for place in _stale_operations(response)]
         if stale:
-            raise _BatchRejected(f"another client changed or locked {format_keys(stale)} in the meantime")
+            raise BatchRejected(f"another client changed or locked {format_keys(stale)} in the meantime")
         if response.status != 200:
-            raise _BatchRejected(str(self._client.failure(response)))
+            raise BatchRejected(str(self._client.failure(response)))
         # Early releases send no index.
         return int(response.headers.get("x-consul-index", 0))
 
