@@ -12,7 +12,7 @@ from raftreg.model.keys import LOCK_FLAG
 from tests.certificates import Authority
 from tests.cli.test_cli import Runner
 from tests.clients.installed import needs
-from tests.clients.real_consul import Api, both_clusters
+from tests.clients.real_consul import CONSUL_SECRET, Api, both_clusters
 from tests.dev_node import DevNode
 from tests.e2e.cluster import free_ports, wait_until
 
@@ -226,6 +226,12 @@ def test_import_warns_without_the_host_scope(clusters):
         result = clusters.run("import", "--http-addr", node.address)
     assert 0 == result.exit_code
     assert 'agent-scope = "host"' in result.stderr
+
+
+def test_the_list_permission_is_reported(tmp_path):
+    acl = {"enabled": True, "enable_key_list_policy": True, "tokens": {"master": CONSUL_SECRET}}
+    with both_clusters(tmp_path, acl=acl) as clusters:
+        assert {"check setting enable_key_list_policy"} == findings(clusters.run("import"))
 
 
 def test_import_over_mutual_tls(tmp_path):

@@ -58,6 +58,12 @@ def _warn_about_agent_scope(raftreg: Side) -> None:
 
 def _report_unsupported(report: ImportReport, consul: Side) -> None:
     if consul.acl_mode != "off":
+        if consul.read("agent/self").get("DebugConfig", {}).get("ACLEnableKeyListPolicy"):
+            report.add(
+                "check",
+                "setting enable_key_list_policy",
+                "in raftreg, a token can list the keys that it can read",
+            )
         for method in consul.read("acl/auth-methods") or ():
             report.add(
                 "skip", f"auth-method {method['Name']}", "create it and its binding rules again, as type jwt"
