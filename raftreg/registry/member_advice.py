@@ -215,7 +215,8 @@ def advice_notes(status: Status) -> list[Note]:
 
 def down_note(name: str) -> Note:
     text = (
-        f"{name} is down. Restart it, or start a new node and run `raftreg operator raft replace {name} NEW`."
+        f"{name} is down. Restart it. If its log says that it has halted, keep its data and follow that message. "
+        f"If its data is lost, start a new node and run `raftreg operator raft replace {name} NEW`."
     )
     return Note("failed", text, {"Name": name})
 

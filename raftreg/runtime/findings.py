@@ -35,9 +35,13 @@ def _unreachable(reports: Reports) -> Iterator[Finding]:
     cut_off = list(cut_off_members(reports))
     for report in reports:
         if report.facts is None and not (report.advice or report.other_cluster or report in cut_off):
-            fix = "restart it, or allow connections from this machine to its HTTP port"
+            fix = (
+                "restart it, or allow connections from this machine to its HTTP port; "
+                "if its log says that it has halted, keep its data and follow that message"
+            )
             if has_leader:
-                fix += f"; if it is lost, start a new node and run `raftreg operator raft replace {report.name} NEW`"
+                command = f"raftreg operator raft replace {report.name} NEW"
+                fix += f"; if its data is lost, start a new node and run `{command}`"
             yield Finding(
                 "node-unreachable",
                 "error",

@@ -231,6 +231,7 @@ def test_a_follower_gives_the_manuals_advice_on_a_lost_node(tmp_path):
         lost.kill()
         for command in ("status", "doctor"):
             advises(command, f"start a new node and run `raftreg operator raft replace {lost.name} NEW`")
+            advises(command, "its log says that it has halted, keep its data")
         shutil.rmtree(lost.data)
         lost.arguments += ["--acl", "deny"]
         lost.start()

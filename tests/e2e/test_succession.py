@@ -1,12 +1,15 @@
 """A cluster and the one that `raftreg recover` made from it do not serve side by side."""
 
+import asyncio
 import signal
 from pathlib import Path
 
 from click.testing import CliRunner
 
 from raftreg.cli.root import raftreg
-from raftreg.consensus.cluster.identity import read_identity
+from raftreg.clock import SystemClock
+from raftreg.consensus.cluster.identity import open_data_dir, read_identity
+from raftreg.consensus.core.member import ROLLED_BACK_HINT
 from tests.e2e.cluster import Cluster, Node, wait_until
 from tests.e2e.test_identity import exit_line, is_in
 
@@ -33,7 +36,9 @@ def test_old_members_halt_until_they_are_resumed(tmp_path: Path) -> None:
         assert 200 == cluster["n1"].put("/v1/kv/order", b"paid").status
         for node in cluster.running():
             node.kill()
-        assert "still running" not in recover_from(cluster["n1"])
+        output = recover_from(cluster["n1"])
+        assert "still running" not in output
+        assert "If they are only cut off" in output
         cluster.start("n1")
         old_members = [cluster["n2"], cluster["n3"]]
         for node in old_members:
@@ -71,6 +76,27 @@ def test_a_node_that_lost_its_disk_cannot_be_recovered(tmp_path: Path) -> None:
         assert "has none of the cluster's data" in output
 
 
+def test_an_outvoted_survivor_is_recovered_only_after_the_majority_has_stopped(tmp_path: Path) -> None:
+    with keyed_cluster(tmp_path) as cluster:
+        cluster.start()
+        node = cluster["n1"]
+        node.kill()
+        directory = open_data_dir(node.data, "n1", SystemClock())
+        directory.halt(ROLLED_BACK_HINT)
+        asyncio.run(directory.close())
+        before = read_identity(node.data)
+
+        output = recover(node, "--from-this-node", "--yes-i-understand", str(before.cluster_id), exit_code=1)
+        assert "Stop n2, n3" in output
+        assert before == read_identity(node.data)
+
+        cluster["n2"].kill()
+        cluster["n3"].kill()
+        output = recover_from(node)
+        assert "save a backup of both" in output
+        assert "loses no data" not in output
+
+
 def test_mistaken_recovery_halts_only_the_recovered_node(tmp_path: Path) -> None:
     with keyed_cluster(tmp_path) as cluster:
         cluster.start()
@@ -78,7 +104,9 @@ def test_mistaken_recovery_halts_only_the_recovered_node(tmp_path: Path) -> None
         wait_until("n1 has met both peers", lambda: is_in(node))
         node.signal(signal.SIGTERM)
         node.wait()
-        assert "still running (n2, n3)" in recover_from(node)
+        output = recover_from(node)
+        assert "still running (n2, n3)" in output
+        assert "If this was a mistake or a drill, leave the other nodes alone" in output
         node.start()
         assert "still has a leader" in exit_line(node)
         assert 200 == cluster["n2"].put("/v1/kv/order", b"paid").status

@@ -24,6 +24,11 @@ _NO_DATA = (
     "{name} started with an empty directory, and has none of the cluster's data. Recover from another node, or "
     "from a backup with `raftreg init --from-snapshot FILE`."
 )
+_CUT_OFF_WARNING = (
+    "\nWarning: No majority of the old voters responds to this host. If they are only cut off, they may still be "
+    "serving.\nThey halt when they reach the recovered node, which lacks their newer writes. Check them from "
+    "another host first."
+)
 
 
 @click.command(short_help="Rebuild a cluster from one node's data after the quorum is permanently lost.")
@@ -83,13 +88,15 @@ def recover(
         if first.survivor.is_empty_replacement:
             raise CommandFailed(_NO_DATA.format(name=first.survivor.name))
         _warn(first)
-        is_running = _warn_if_running(first)
+        is_running = _check_old_voters(first)
+        if not is_running and len(first.members()) > 1:
+            click.echo(_CUT_OFF_WARNING)
         _confirm(first.survivor.cluster_id, word)
         if word is None:
             # The old members may have been started or stopped while the prompt waited.
-            is_running = _warn_if_running(first)
+            is_running = _check_old_voters(first)
         cluster_id, previous = first.make_cluster(supersedes=not is_running)
-        _print_next_steps(first, cluster_id, previous)
+        _print_next_steps(first, cluster_id, previous, is_old_running=is_running)
 
 
 def _resume(directories: tuple[Path, ...]) -> None:
@@ -101,9 +108,17 @@ def _resume(directories: tuple[Path, ...]) -> None:
             )
 
 
-def _warn_if_running(directory: RecoveryDirectory) -> bool:
-    """Return whether a majority of the old voters is running, and say so."""
+def _check_old_voters(directory: RecoveryDirectory) -> bool:
+    """Return whether a majority of the old voters is running, and say so.
+
+    Raises CommandFailed if that majority has outvoted this node, because it would halt the recovered node too.
+    """
     running = directory.running_majority()
+    if running and directory.survivor.was_outvoted:
+        raise CommandFailed(
+            f"nothing was changed: the majority that lacks the writes of {directory.survivor.name} is still running. "
+            f"Stop {', '.join(running)}, and run this command again."
+        )
     if running:
         click.echo(
             f"\nWarning: A majority of the old voters is still running ({', '.join(running)}), so the old cluster "
@@ -199,12 +214,15 @@ def _check_first_newest(data_dirs: list[RecoveryDirectory]) -> None:
 
 def _warn(one: RecoveryDirectory) -> None:
     survivor = one.survivor
-    who = (
-        f"If a majority of the voters among {', '.join(one.members())} can be restarted, do that "
-        "instead: it loses no data."
-    )
+    if survivor.was_outvoted:
+        advice = _outvoted_advice(survivor.name)
+    else:
+        advice = (
+            f"If a majority of the voters among {', '.join(one.members())} can be restarted with their current "
+            "disks, do that instead: it loses no data."
+        )
     click.echo(
-        f"\n{who}\n"
+        f"\n{advice}\n"
         f"The new cluster starts from Raft log entry {survivor.last_index} of {survivor.name}. "
         "Acknowledged writes that are not in this log are lost,\n"
         "and unacknowledged writes may appear.\n"
@@ -227,12 +245,18 @@ def _confirm(expected: str, word: str | None) -> None:
         raise CommandFailed(f'nothing was changed: "{word}" is not the cluster ID {expected}')
 
 
-def _print_next_steps(one: RecoveryDirectory, cluster_id: str, previous: Path) -> None:
+def _print_next_steps(
+    one: RecoveryDirectory, cluster_id: str, previous: Path, *, is_old_running: bool
+) -> None:
     name = one.survivor.name
     click.echo(
         f"\n{name} is the only voter of the new cluster {cluster_id}. Its old files are in {previous}; "
-        "delete them once the cluster works.\n"
-        f"Start {name} as before. Then stop all other nodes, and move their data directories away.\n"
-        f"Only then start them with the Raft address of {name} in --join, "
+        "delete them once the cluster works."
+    )
+    if is_old_running:
+        click.echo("If this was a mistake or a drill, leave the other nodes alone. To replace their cluster:")
+    click.echo(
+        f"Stop all other nodes, and move their data directories away. Start {name} as before.\n"
+        f"Only then start the others with the Raft address of {name} in --join, "
         "and add each with `raftreg operator raft add NAME`."
     )

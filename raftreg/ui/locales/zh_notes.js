@@ -13,7 +13,7 @@ export default {
   "too-old": () => "此节点的版本过旧，请升级此节点",
   outside: ({ Command }) => `此节点不是集群的成员。要让它加入，请运行：${Command}`,
   failed: ({ Name }) =>
-    `${Name} 发生故障：请重新启动它。如果它无法恢复，请启动另一个节点，然后运行 raftreg operator raft replace ${Name} NEW`,
+    `${Name} 发生故障：请重新启动它。如果日志显示 This node has halted，请保留它的数据并按该消息操作。如果它的数据已丢失，请启动另一个节点，然后运行 raftreg operator raft replace ${Name} NEW`,
   "second-process": ({ Name, ID }) => `成员 ${Name} 在线，而 ${ID} 是使用同一名称的另一个进程。请停止它，或用另一个 --node 启动它`,
   "back-empty": ({ Name, Command }) => `${Name} 已恢复，但数据目录是空的，请运行：${Command}`,
   waits: ({ Name, Command }) => `${Name} 正在等待加入，请运行：${Command}`,
