@@ -25,6 +25,8 @@ from tests.e2e.cluster import free_ports, request, wait_until
 from tests.web_server import WebServer
 
 SERVICES = ("web", "api")
+OPERATOR_SECRET = "c0000000-0000-4000-8000-000000000002"
+OPERATOR_RULES = " ".join(f'{kind}_prefix "" {{ policy = "write" }}' for kind in ("node", "agent", "service"))
 READ_RULES = 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }'
 
 
@@ -89,7 +91,7 @@ class Host:
                 case ["systemctl", "start", unit, _] | ["systemctl", "enable", "--now", unit]:
                     self.start_unit(unit)
                 case _:
-                    run(command, Api(self.local_port, CONSUL_SECRET), self.folder)
+                    run(command, Api(self.local_port, OPERATOR_SECRET), self.folder)
 
     def start_unit(self, unit):
         enter = self.units[unit].enter_context
@@ -180,6 +182,7 @@ def test_no_call_fails_on_the_way_there_and_back(tmp_path):
         token = consul.put("acl/token", {"ServiceIdentities": [{"ServiceName": name} for name in SERVICES]})
         for name in ("dns", "default"):
             (tmp_path / f"{name}.token").write_text(consul.create_token(name, READ_RULES)["SecretID"])
+        consul.create_token("operator", OPERATOR_RULES, SecretID=OPERATOR_SECRET)
         consul.put("kv/other", b"old")
         hosts = [Host(clusters, address, token["SecretID"]) for address in ("127.0.0.2", "127.0.0.3")]
         for host in hosts:

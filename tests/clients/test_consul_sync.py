@@ -6,7 +6,7 @@ import pytest
 
 from raftreg.cli.common.transport import Client
 from raftreg.cli.consul.catalog import Catalog
-from raftreg.cli.consul.sides import Consul, Raftreg
+from raftreg.cli.consul.sides import Consul, Raftreg, Side
 from raftreg.cli.consul.sync import Sync
 from raftreg.client.environment import parse_node
 from raftreg.tls.client import client_tls
@@ -77,6 +77,24 @@ def test_copies_follow_their_originals(clusters, sync):
             source.put(f"agent/{path}")
             sync.run_round()
             assert expected == target.ids("api?passing"), path
+
+
+def test_the_sync_resumes_after_each_write(clusters, monkeypatch):
+    write = Side.write
+
+    def write_and_die(*arguments):
+        write(*arguments)
+        raise SystemExit(137)
+
+    monkeypatch.setattr(Side, "write", write_and_die)
+    # Two copies and the sync's own service.
+    assert [137] * 3 == [clusters.run("sync").exit_code for _ in range(3)]
+    assert ["consul-web", "web"] == clusters.raftreg.ids("web?passing")
+    assert ["raftreg-web", "web"] == clusters.consul.ids("web?passing")
+    # The same three, and the two nodes of the copies.
+    assert [137] * 5 + [0] == [clusters.run("sync", "--remove").exit_code for _ in range(6)]
+    for api in (clusters.consul, clusters.raftreg):
+        assert ["n1"] == [node["Node"] for node in api.get("catalog/nodes")]
 
 
 def test_a_change_of_health_reads_only_that_service(clusters, sync, monkeypatch):
