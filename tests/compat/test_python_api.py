@@ -39,7 +39,7 @@ def _members(kind, prefix="."):
 def test_the_page_has_a_section_for_each_public_module():
     """Each plugin is a public module too."""
     names = set(import_module("raftreg.client.plugins").__all__) - {"instance_id"}  # a function
-    plugins = {f"raftreg.client.plugins.{name}" for name in names}
+    plugins = {f"raftreg.client.plugins.{name}" for name in (*names, "httpx2")}
     others = {"client", "client.plugins", "errors", "testing", "testing.pytest_plugin"}
     assert plugins | {f"raftreg.{name}" for name in others} == SECTIONS.keys()
 

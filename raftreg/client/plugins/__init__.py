@@ -8,13 +8,14 @@ from raftreg.client.plugins import aiohttp, starlette, wsgi
 from raftreg.client.plugins.instance_ids import instance_id
 
 if TYPE_CHECKING:
-    from raftreg.client.plugins import grpc, httpx, httpx2, pydantic_settings, requests
+    from raftreg.client.plugins import grpc, httpx, pydantic_settings, requests
+    from raftreg.client.plugins import httpx2 as httpx2
 
+# Without `httpx2`, so that `import *` needs no more packages than in earlier releases.
 __all__ = [
     "aiohttp",
     "grpc",
     "httpx",
-    "httpx2",
     "instance_id",
     "pydantic_settings",
     "requests",
@@ -25,6 +26,6 @@ __all__ = [
 
 def __getattr__(name: str) -> ModuleType:
     """Import a plugin that needs another package on first use."""
-    if name not in __all__:
+    if name not in (*__all__, "httpx2"):
         raise AttributeError(f"module {__name__} has no attribute {name}")
     return import_module(f"{__name__}.{name}")
