@@ -13,6 +13,7 @@ from tests.e2e.cluster import free_ports, request, wait_until
 
 CONSUL_SECRET = "c0000000-0000-4000-8000-000000000001"
 RAFTREG_SECRET = "a0000000-0000-4000-8000-000000000001"
+ACL = {"enabled": True, "default_policy": "deny", "tokens": {"master": CONSUL_SECRET, "agent": CONSUL_SECRET}}
 
 
 @dataclass
@@ -60,11 +61,7 @@ def consul_agent(folder, name, *flags, ports=None, **settings):
         "primary_datacenter": "dc1",
         "ports": {"http": http, "serf_lan": serf, "server": server, "serf_wan": -1, "dns": -1, "grpc": -1}
         | (ports or {}),
-        "acl": {
-            "enabled": True,
-            "default_policy": "deny",
-            "tokens": {"master": CONSUL_SECRET, "agent": CONSUL_SECRET},
-        },
+        "acl": ACL,
     }
     file = folder / f"{name}.json"
     file.write_text(json.dumps(config | settings))

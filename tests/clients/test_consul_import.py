@@ -2,17 +2,20 @@
 
 import json
 
+import jwt
 import pytest
+from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from raftreg.cli.common.transport import CommandFailed
 from raftreg.cli.consul.sides import Consul, Raftreg
 from raftreg.cli.kv.changes import BatchWriter
-from raftreg.model.acl import ANONYMOUS
+from raftreg.model.acl import ANONYMOUS, MANAGEMENT
 from raftreg.model.keys import LOCK_FLAG
 from tests.certificates import Authority
 from tests.cli.test_cli import Runner
 from tests.clients.installed import needs
-from tests.clients.real_consul import CONSUL_SECRET, Api, both_clusters
+from tests.clients.real_consul import ACL, Api, both_clusters, consul_agent
 from tests.dev_node import DevNode
 from tests.e2e.cluster import free_ports, wait_until
 
@@ -228,10 +231,118 @@ def test_import_warns_without_the_host_scope(clusters):
     assert 'agent-scope = "host"' in result.stderr
 
 
-def test_the_list_permission_is_reported(tmp_path):
-    acl = {"enabled": True, "enable_key_list_policy": True, "tokens": {"master": CONSUL_SECRET}}
-    with both_clusters(tmp_path, acl=acl) as clusters:
-        assert {"check setting enable_key_list_policy"} == findings(clusters.run("import"))
+def assert_skipped(clusters, tokens):
+    """Assert that the import skips exactly these tokens."""
+    for options in (["--dry-run"], []):
+        skipped = {
+            line for line in findings(clusters.run("import", *options)) if line.startswith("skip token")
+        }
+        assert {f"skip {subject(token)}" for token in tokens} == skipped
+    for token in tokens:
+        assert 403 == Api(clusters.raftreg.port, token["SecretID"]).send("GET", "acl/token/self").status
+
+
+def test_no_token_gains_the_list_permission(tmp_path):
+    with both_clusters(tmp_path, acl=ACL | {"enable_key_list_policy": True}) as clusters:
+        consul = clusters.consul
+        consul.put("kv/a")
+        reader = consul.create_token("reader", READ)
+        consul.create_token("exact", 'key "a" { policy = "read" }')
+        assert 403 == Api(consul.port, reader["SecretID"]).send("GET", "kv/?keys").status
+        assert_skipped(clusters, [reader])
+        corrected = {"Name": "reader", "Rules": READ.replace("read", "list")}
+        consul.put(f"acl/policy/{reader['Policies'][0]['ID']}", corrected)
+        assert 0 == clusters.run("import").exit_code
+        assert ["a"] == Api(clusters.raftreg.port, reader["SecretID"]).get("kv/?keys")
+
+
+def test_no_token_gains_a_rule_that_consul_ignores(clusters):
+    consul = clusters.consul
+    consul.put("agent/service/register", {"Name": "Web"})
+    consul.create_token("same-case", 'service "Web" { policy = "write" } mesh = "read"')
+    tokens = [consul.put("acl/token", {"ServiceIdentities": [{"ServiceName": "web"}]})]
+    for name, rules, path, body in (
+        ("mesh", 'mesh = "write"', "config", {"Kind": "proxy-defaults", "Name": "global"}),
+        ("level", 'acl = "Write"', "acl/token", {}),
+        ("name", 'service_prefix "w" { policy = "write" }', "agent/service/deregister/Web", None),
+    ):
+        token = consul.create_token(name, rules)
+        assert 403 == Api(consul.port, token["SecretID"]).send("PUT", path, body).status
+        tokens.append(token)
+    assert_skipped(clusters, tokens)
+
+
+def test_a_mesh_rule_is_imported_from_a_consul_that_knows_it(clusters, monkeypatch):
+    clusters.consul.create_token("mesh", 'mesh = "write"')
+
+    def upgrade(record):
+        return record | {"Rules": 'mesh = "write"'} if record.get("ID") == MANAGEMENT else record
+
+    monkeypatch.setattr(Consul, "parse", lambda _, response: json.loads(response.body, object_hook=upgrade))
+    assert set() == findings(clusters.run("import"))
+
+
+def test_data_waits_for_the_anonymous_rules_under_default_allow(tmp_path):
+    settings = {"acl-management-token-file": str(tmp_path / "raftreg.token")}
+    with (
+        both_clusters(tmp_path, acl=ACL | {"default_policy": "allow"}) as clusters,
+        DevNode(acl="allow", **settings) as node,
+    ):
+        consul = clusters.consul
+        raftreg = Api(node.port, clusters.raftreg.secret)
+        wait_until("the node is ready", lambda: raftreg.has_agent("dev"))
+        consul.put("kv/secret")
+        consul.put("acl/policy", {"Name": "public", "Rules": 'key "secret" { policy = "deny" }'})
+        consul.put(f"acl/token/{ANONYMOUS}", {"Policies": [{"Name": "public"}]})
+        differing = raftreg.put("acl/policy", {"Name": "public", "Rules": READ})
+        assert 3 == clusters.run("import", "--http-addr", node.address).exit_code
+        assert 404 == raftreg.send("GET", "kv/secret").status
+        raftreg.put(f"acl/policy/{differing['ID']}", method="DELETE")
+        assert 0 == clusters.run("import", "--http-addr", node.address).exit_code
+        assert 200 == raftreg.send("GET", "kv/secret").status
+        assert 403 == Api(node.port, "").send("GET", "kv/secret").status
+
+
+def test_import_rejects_a_client_agent(clusters, tmp_path):
+    server = clusters.consul.get("agent/self")["Member"]["Port"]
+    with consul_agent(
+        tmp_path, "host", data_dir=str(tmp_path / "data"), start_join=[f"127.0.0.1:{server}"]
+    ) as agent:
+        result = clusters.run("import", "--consul-addr", agent.address)
+    assert 1 == result.exit_code
+    assert "Name a server" in result.stderr
+
+
+def log_in(consul):
+    """Create the auth method `jobs`, and return a token from it."""
+    key = rsa.generate_private_key(65537, 2048)
+    public = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
+    consul.put(
+        "acl/auth-method", {"Name": "jobs", "Type": "jwt", "Config": {"JWTValidationPubKeys": [public]}}
+    )
+    consul.put("acl/binding-rule", {"AuthMethod": "jobs", "BindType": "service", "BindName": "job"})
+    bearer = jwt.encode({"nbf": 1, "exp": 2**32}, key, "RS256")
+    return Api(consul.port, "").put("acl/login", {"AuthMethod": "jobs", "BearerToken": bearer}, "POST")
+
+
+def test_logins_other_secrets_and_scripts_are_reported(tmp_path):
+    with both_clusters(tmp_path, enable_script_checks=True) as clusters:
+        consul = clusters.consul
+        login = log_in(consul)
+        # Only the legacy API accepts such a secret. An update then makes it an ordinary token.
+        holder = Api(consul.port, consul.put("acl/create", {"ID": "chosen-secret"})["ID"])
+        accessor = wait_until(
+            "the token has an accessor", lambda: holder.get("acl/token/self")["AccessorID"] or None
+        )
+        chosen = consul.put(f"acl/token/{accessor}", {"ServiceIdentities": [{"ServiceName": "web"}]})
+        consul.put("agent/service/register", {"Name": "web", "Check": {"Args": ["true"], "Interval": "1h"}})
+        assert_skipped(clusters, [login, chosen])
+        output = clusters.run("import").output
+    assert f"skip {subject(login)}: it came from a login" in output
+    assert f"skip {subject(chosen)}: its secret is not a UUID" in output
+    assert "skip auth-method jobs: " in output
+    assert "check instance web on n1: raftreg cannot run a script" in output
+    assert holder.secret not in output
 
 
 def test_import_over_mutual_tls(tmp_path):

@@ -10,10 +10,11 @@ from raftreg.api.schema.acl import POLICY, ROLE, TOKEN, UUID, identities_of, par
 from raftreg.api.schema.decode import decode_parsed
 from raftreg.cli.consul.records import Record, compact, omit, pick
 from raftreg.cli.consul.report import ImportReport, rejection
+from raftreg.cli.consul.rule_differences import RuleDifferences
 from raftreg.cli.consul.sides import Side
 from raftreg.clock import SystemClock
 from raftreg.errors import Refused
-from raftreg.model.acl import ANONYMOUS, MANAGEMENT, READ_ONLY
+from raftreg.model.acl import ANONYMOUS, MANAGEMENT, READ_ONLY, READ_ONLY_POLICY, identity_rules
 from raftreg.model.acl_rules import parse_rules, unknown_words
 
 _BUILT_IN: Final = (MANAGEMENT, READ_ONLY)
@@ -32,6 +33,17 @@ class Acls:
     policies: dict[str, Record] = field(default_factory=dict)
     roles: dict[str, Record] = field(default_factory=dict)
     tokens: dict[str, Record] = field(default_factory=dict)
+
+    @property
+    def knows_mesh(self) -> bool:
+        """Consul's management policy names every resource that its version knows."""
+        return any(
+            policy["ID"] == MANAGEMENT and "mesh" in policy["Rules"] for policy in self.policies.values()
+        )
+
+    @property
+    def has_anonymous_rules(self) -> bool:
+        return bool(pick(self.tokens.get(ANONYMOUS, {}), *_LINK_KINDS, *_IDENTITIES))
 
 
 def read_acls(side: Side) -> Acls:
@@ -107,14 +119,16 @@ def _token_obstacle(token: Record) -> str:
 
 
 class AclImport:
-    def __init__(self, report: ImportReport, in_consul: Acls, in_raftreg: Acls) -> None:
+    def __init__(
+        self, report: ImportReport, in_consul: Acls, in_raftreg: Acls, differences: RuleDifferences
+    ) -> None:
+        self._differences = differences
         self._report = report
         self._consul = in_consul
         self._raftreg = in_raftreg
         self._by_secret = {token["SecretID"]: token for token in in_raftreg.tokens.values()}
-        self._equal: set[str] = (
-            set()
-        )  # the subjects of the policies and roles that are the same on both sides
+        # The subjects of the policies and roles that are the same on both sides.
+        self._equal: set[str] = set()
 
     def run(self) -> set[str]:
         """Return the secrets of the tokens that raftreg lacks, or has with other permissions."""
@@ -146,14 +160,22 @@ class AclImport:
         missing = [subject for subject in subjects if subject not in self._equal]
         return f"it depends on the skipped or differing {', '.join(missing)}" if missing else ""
 
+    def _built_in_gain(self, holder: Record) -> str:
+        """Identities and the read-only policy have rules too, although they are not imported as policies."""
+        identities = identities_of(decode_parsed(pick(holder, *_IDENTITIES), ROLE), "role")
+        texts = [identity_rules(identity) for identity in identities]
+        if any(link["ID"] == READ_ONLY for link in holder.get("Policies") or ()):
+            texts.append(READ_ONLY_POLICY.rules)
+        return self._differences.gain("\n".join(texts))
+
     def _import_policy(self, policy: Record) -> bool:
         report = self._report
         subject = f"policy {policy['Name']}"
         body = omit(policy, "ID")
-        if obstacle := rejection(body, POLICY, _validate_policy):
+        rules = body.get("Rules", "")
+        if obstacle := rejection(body, POLICY, _validate_policy) or self._differences.gain(rules):
             report.add("skip", subject, obstacle)
             return False
-        rules = body.get("Rules", "")
         if _HOST_RULE.search(rules):
             report.add(
                 "check", subject, "it names hosts, but sessions and instances belong to raftreg's members"
@@ -169,8 +191,10 @@ class AclImport:
     def _import_role(self, role: Record) -> bool:
         subject = f"role {role['Name']}"
         body = omit(role, "ID") | _links(role)
-        obstacle = self._missing_dependencies(role) or rejection(
-            body, ROLE, lambda role: identities_of(role, "role")
+        obstacle = (
+            self._missing_dependencies(role)
+            or rejection(body, ROLE, lambda role: identities_of(role, "role"))
+            or self._built_in_gain(role)
         )
         if obstacle:
             self._report.add("skip", subject, obstacle)
@@ -187,6 +211,7 @@ class AclImport:
             _token_obstacle(token)
             or self._missing_dependencies(token)
             or rejection(body, TOKEN, lambda token: identities_of(token, "token"))
+            or self._built_in_gain(token)
         )
         if obstacle:
             report.add("skip", subject, obstacle)

@@ -4,13 +4,16 @@ from typing import Final
 
 from raftreg.api.endpoints.prepared_queries import PREPARED_QUERY, query_of
 from raftreg.cli.common.output import progress, warn
+from raftreg.cli.common.transport import CommandFailed
 from raftreg.cli.consul.catalog import Catalog
 from raftreg.cli.consul.import_acls import AclImport, read_acls
 from raftreg.cli.consul.import_catalog import import_catalog
 from raftreg.cli.consul.import_keys import import_keys, read_entries
 from raftreg.cli.consul.records import Record, omit, pick
 from raftreg.cli.consul.report import ImportReport, rejection
+from raftreg.cli.consul.rule_differences import RuleDifferences
 from raftreg.cli.consul.sides import Side, verify_both
+from raftreg.model.acl import ANONYMOUS_SECRET
 
 # Consul has no route that lists the kinds. The entries of `service-intentions` are reported as intentions.
 _ENTRY_KINDS: Final = (
@@ -36,16 +39,42 @@ class _Contents:
 def run_import(consul: Side, report: ImportReport) -> None:
     raftreg = report.raftreg
     verify_both(consul, raftreg)
+    agent = consul.read("agent/self")
+    if agent["Config"].get("Server") is False:
+        raise CommandFailed(
+            "This Consul agent is a client, and does not show the servers' ACL settings. "
+            "Name a server with `--consul-addr`."
+        )
     _warn_about_agent_scope(raftreg)
     _report_unsupported(report, consul)
     source = _Contents(consul)
     target = _Contents(raftreg)
     with progress(lambda: f"importing ACLs, queries and instances: {report.summary()}"):
         # ACLs come first, so that the anonymous token's deny rules protect the data from the start.
-        unequal_secrets = AclImport(report, source.acls, target.acls).run()
+        unequal_secrets = AclImport(report, source.acls, target.acls, _rule_differences(agent, source)).run()
+        lacks_anonymous_rules = source.acls.has_anonymous_rules and ANONYMOUS_SECRET in unequal_secrets
+        if lacks_anonymous_rules and raftreg.acl_mode == "allow":
+            report.add(
+                "skip",
+                "data (keys, queries and instances)",
+                "default allow would expose it without the anonymous token's rules; correct that token first",
+            )
+            return
         _import_queries(report, source.queries, target.queries, unequal_secrets)
         import_catalog(report, source.catalog, target.catalog)
     import_keys(report, source.keys, target.keys)
+
+
+def _rule_differences(agent: Record, consul: _Contents) -> RuleDifferences:
+    return RuleDifferences(
+        knows_mesh=consul.acls.knows_mesh,
+        has_key_list_policy=bool(agent.get("DebugConfig", {}).get("ACLEnableKeyListPolicy")),
+        names={
+            "service": sorted({instance.name for instance in consul.catalog.instances()}),
+            "node": [node["Node"] for node in consul.catalog.nodes.values()],
+            "query": [query["Name"] for query in consul.queries],
+        },
+    )
 
 
 def _warn_about_agent_scope(raftreg: Side) -> None:
@@ -58,12 +87,6 @@ def _warn_about_agent_scope(raftreg: Side) -> None:
 
 def _report_unsupported(report: ImportReport, consul: Side) -> None:
     if consul.acl_mode != "off":
-        if consul.read("agent/self").get("DebugConfig", {}).get("ACLEnableKeyListPolicy"):
-            report.add(
-                "check",
-                "setting enable_key_list_policy",
-                "in raftreg, a token can list the keys that it can read",
-            )
         for method in consul.read("acl/auth-methods") or ():
             report.add(
                 "skip", f"auth-method {method['Name']}", "create it and its binding rules again, as type jwt"
