@@ -2,10 +2,7 @@
 
 import json
 
-import jwt
 import pytest
-from cryptography.hazmat.primitives.asymmetric import rsa
-from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from raftreg.cli.common.transport import CommandFailed
 from raftreg.cli.consul.sides import Consul, Raftreg
@@ -18,6 +15,7 @@ from tests.clients.installed import needs
 from tests.clients.real_consul import ACL, Api, both_clusters, consul_agent
 from tests.dev_node import DevNode
 from tests.e2e.cluster import free_ports, wait_until
+from tests.jwts import Issuer
 
 pytestmark = needs("consul")
 READ = 'key_prefix "" { policy = "read" }'
@@ -315,14 +313,13 @@ def test_import_rejects_a_client_agent(clusters, tmp_path):
 
 def log_in(consul):
     """Create the auth method `jobs`, and return a token from it."""
-    key = rsa.generate_private_key(65537, 2048)
-    public = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
-    consul.put(
-        "acl/auth-method", {"Name": "jobs", "Type": "jwt", "Config": {"JWTValidationPubKeys": [public]}}
-    )
+    issuer = Issuer()
+    config = issuer.config | {"JWTSupportedAlgs": ["ES256"]}
+    consul.put("acl/auth-method", {"Name": "jobs", "Type": "jwt", "Config": config})
     consul.put("acl/binding-rule", {"AuthMethod": "jobs", "BindType": "service", "BindName": "job"})
-    bearer = jwt.encode({"nbf": 1, "exp": 2**32}, key, "RS256")
-    return Api(consul.port, "").put("acl/login", {"AuthMethod": "jobs", "BearerToken": bearer}, "POST")
+    return Api(consul.port, "").put(
+        "acl/login", {"AuthMethod": "jobs", "BearerToken": issuer.token()}, "POST"
+    )
 
 
 def test_logins_other_secrets_and_scripts_are_reported(tmp_path):
