@@ -84,7 +84,9 @@ def test_during_an_upgrade_an_update_is_written_with_a_warning():
 
 def test_an_update_warns_if_the_node_ignores_cas(node, secret, monkeypatch):
     put = Client.put
-    monkeypatch.setattr(Client, "put", lambda client, path, body, _parameters: put(client, path, body))
+    monkeypatch.setattr(
+        Client, "put", lambda client, path, body, _parameters, **options: put(client, path, body, **options)
+    )
     result = _update(node.address, secret, "token", "anonymous")
     assert 0 == result.exit_code
     assert "cannot detect a concurrent change" in result.stderr
@@ -112,10 +114,10 @@ def test_allowing_a_call_keeps_a_description_that_was_written_in_between(node, s
     descriptions = ["created", "changed"]
     put = Client.put
 
-    def get_overtaken_and_put(*arguments):
+    def get_overtaken_and_put(*arguments, **options):
         if descriptions:
             colleague.put(path, {"Action": "deny", "Description": descriptions.pop(0)})
-        return put(*arguments)
+        return put(*arguments, **options)
 
     monkeypatch.setattr(Client, "put", get_overtaken_and_put)
     assert 0 == _run(node.address, secret, "intention", "allow", "web", "db").exit_code

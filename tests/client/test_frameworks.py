@@ -10,15 +10,16 @@ import sys
 import threading
 import time
 import urllib.request
+from pathlib import Path
 
 import pytest
 
 from raftreg.client import AsyncClient, Client
-from tests.client.samples import programs
 from tests.client.test_registration import free_port
 from tests.e2e.cluster import wait_until
 from tests.failures import DeadlineMissed
 
+GUIDE = Path(__file__).parents[2] / "docs" / "client.md"
 AIOHTTP = """
 from aiohttp import web
 from raftreg.client import plugins
@@ -77,8 +78,12 @@ class Started:
 
     def __init__(self, name, folder, address):
         program, command = SERVERS[name]
-        sign = {AIOHTTP: "cleanup_ctx", FASTAPI: "plugins.starlette", FLASK: "plugins.wsgi"}[program]
-        (line,) = [one for block in programs() for one in block.code.splitlines() if sign in one]
+        framework = {AIOHTTP: "aiohttp", FASTAPI: "FastAPI, Starlette", FLASK: "Flask"}[program]
+        (line,) = re.findall(
+            rf"^\| {framework} \| `(.*?registered.*?)`", GUIDE.read_text("utf-8"), re.MULTILINE
+        )
+        if program == FASTAPI:
+            line = "app = " + line.replace("))", ", inner=lifespan))")
         line = re.sub(r"port=\d+", "port=8080", line)
         self.name, self.port = name, free_port()
         file = name.replace(", ", "_").replace(" ", "_") + ("" if "_" in name or " " in name else "_")

@@ -3,6 +3,7 @@
 import asyncio
 import socket
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -66,7 +67,7 @@ def test_node_notifies_ready_watchdog_and_stopping(manager: Manager, monkeypatch
 def test_a_member_is_ready_when_it_has_caught_up(tmp_path: Path) -> None:
     """But the first node of a new cluster is ready at once, for the second is perhaps started after that."""
     first, second = Manager(str(tmp_path / "first")), Manager(str(tmp_path / "second"))
-    with Cluster(tmp_path) as cluster:
+    with closing(first), closing(second), Cluster(tmp_path) as cluster:
         node = cluster["n1"]
         node.environ["NOTIFY_SOCKET"] = first.address
         node.start()
@@ -76,13 +77,12 @@ def test_a_member_is_ready_when_it_has_caught_up(tmp_path: Path) -> None:
             cluster[name].kill()
         node.environ["NOTIFY_SOCKET"] = second.address
         node.start()
-        heard = [line for _ in range(3) for line in second.heard()]
+        # Each message takes 2 s, and n2 must be up before n1 gives up waiting after `LONELY_S`.
+        heard = [line for _ in range(2) for line in second.heard()]
         assert "READY=1" not in heard
         assert any(line.startswith("STATUS=There is no leader") for line in heard)
         cluster["n2"].start()
         assert any(line.startswith(("STATUS=follows ", "STATUS=leads ")) for line in second.hear("READY=1"))
-    first.close()
-    second.close()
 
 
 class Alone:
