@@ -73,8 +73,10 @@ def consul_agent(folder, name, *flags, ports=None, **settings):
         try:
             api = Api(config["ports"]["http"], CONSUL_SECRET)
             wait_until(f"{name} has joined", lambda: api.has_agent(name))
+            expected = 200 if settings.get("acl", ACL)["enabled"] else 401
             wait_until(
-                f"{name} has left the legacy ACL mode", lambda: api.send("GET", "acl/policies").status == 200
+                f"{name} has left the legacy ACL mode",
+                lambda: api.send("GET", "acl/policies").status == expected,
             )
             yield api
         finally:

@@ -301,14 +301,55 @@ def test_data_waits_for_the_anonymous_rules_under_default_allow(tmp_path):
         assert 403 == Api(node.port, "").send("GET", "kv/secret").status
 
 
-def test_import_rejects_a_client_agent(clusters, tmp_path):
+def client_agent(clusters, *, has_acls=True):
+    """Start an agent that has none of the servers' other ACL settings."""
     server = clusters.consul.get("agent/self")["Member"]["Port"]
-    with consul_agent(
-        tmp_path, "host", data_dir=str(tmp_path / "data"), start_join=[f"127.0.0.1:{server}"]
-    ) as agent:
-        result = clusters.run("import", "--consul-addr", agent.address)
+    return consul_agent(
+        clusters.folder,
+        "host",
+        data_dir=str(clusters.folder / "data"),
+        start_join=[f"127.0.0.1:{server}"],
+        acl={"enabled": has_acls, "tokens": {"default": clusters.consul.secret}},
+    )
+
+
+def test_import_through_a_client_agent(clusters, tmp_path):
+    populate(clusters.consul)
+    settings = {"acl-management-token-file": str(tmp_path / "raftreg.token")}
+    with client_agent(clusters) as agent, DevNode(acl="allow", **settings) as lenient:
+        assert "10 create\n" == clusters.run("import", "--consul-addr", agent.address).output
+        wait_until("the node is ready", lambda: Api(lenient.port, clusters.raftreg.secret).has_agent("dev"))
+        result = clusters.run("import", "--consul-addr", agent.address, "--http-addr", lenient.address)
     assert 1 == result.exit_code
     assert "Name a server" in result.stderr
+
+
+def test_a_client_agent_does_not_hide_the_key_list_policy(tmp_path):
+    with (
+        both_clusters(tmp_path, acl=ACL | {"enable_key_list_policy": True}) as clusters,
+        client_agent(clusters) as agent,
+    ):
+        reader = clusters.consul.create_token("reader", READ)
+        result = clusters.run("import", "--consul-addr", agent.address)
+    assert {"skip policy reader", f"skip {subject(reader)}"} == findings(result)
+
+
+def test_a_client_agent_does_not_hide_the_acls(clusters):
+    with client_agent(clusters, has_acls=False) as agent:
+        for command in ("import", "sync"):
+            result = clusters.run(command, "--consul-addr", agent.address, "--dry-run")
+            assert 1 == result.exit_code
+            assert "servers have ACLs" in result.stderr
+
+
+def test_import_through_a_client_agent_of_a_cluster_without_acls(tmp_path):
+    with (
+        both_clusters(tmp_path, acl={"enabled": False}) as clusters,
+        client_agent(clusters, has_acls=False) as agent,
+    ):
+        clusters.consul.put("kv/a", b"1")
+        clusters.run("import", "--consul-addr", agent.address)
+        assert b"1" == clusters.raftreg.send("GET", "kv/a?raw").body
 
 
 def log_in(consul):

@@ -1,5 +1,6 @@
 """`raftreg consul sync` with a real Consul, one round at a time."""
 
+import json
 from contextlib import closing
 
 import pytest
@@ -12,7 +13,7 @@ from raftreg.client.environment import parse_node
 from raftreg.tls.client import client_tls
 from tests.clients.installed import needs
 from tests.clients.real_consul import CONSUL_SECRET, both_clusters
-from tests.e2e.cluster import free_ports
+from tests.e2e.cluster import free_ports, request
 
 pytestmark = needs("consul")
 
@@ -77,6 +78,30 @@ def test_copies_follow_their_originals(clusters, sync):
             source.put(f"agent/{path}")
             sync.run_round()
             assert expected == target.ids("api?passing"), path
+
+
+def test_a_eureka_instance_reaches_consul_whatever_its_metadata(clusters, sync):
+    meta = {"management.port": "81", "a.b": "dotted", "a_b": "plain", "long": "x" * 513, "consul-x": "1"}
+    instance = {
+        "instanceId": "host:orders:80",
+        "app": "ORDERS",
+        "hostName": "127.0.0.8",
+        "ipAddr": "127.0.0.8",
+        "status": "UP",
+        "port": {"$": 80, "@enabled": "true"},
+        "dataCenterInfo": {"name": "MyOwn", "@class": "com.netflix.appinfo.MyDataCenterInfo"},
+        "metadata": meta,
+    }
+    body = json.dumps({"instance": instance}).encode()
+    headers = {"X_Consul_Token": clusters.raftreg.secret, "Content_Type": "application/json"}
+    reply = request(clusters.raftreg.port, "POST", "/eureka/apps/ORDERS", body, **headers)
+    assert 204 == reply.status, reply.body
+    sync.run_round()
+    (copy,) = clusters.consul.get("health/service/orders?passing")
+    assert {"management_port": "81", "a_b": "plain"} == copy["Service"]["Meta"]
+    plan = clusters.run("sync", "--dry-run")
+    assert "" == plan.stdout, "the copy is current"
+    assert "The copies of orders lack the metadata" in plan.stderr
 
 
 def test_the_sync_resumes_after_each_write(clusters, monkeypatch):

@@ -48,6 +48,10 @@ class Instance:
         return str(self.service.get("Address") or self.node["Address"])
 
     @property
+    def meta(self) -> dict[str, str]:
+        return self.service.get("Meta") or {}
+
+    @property
     def endpoint(self) -> tuple[str, str, int]:
         return self.name, self.address, self.service.get("Port", 0)
 

@@ -5,10 +5,14 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 from raftreg.cli.consul.catalog import COPY_MARK, Catalog, Instance, is_copy_node
-from raftreg.cli.consul.records import Record
+from raftreg.cli.consul.records import Record, compact
 from raftreg.cli.consul.sides import Consul
 
 SYNC_SERVICE: Final = "consul-sync"
+# Consul's limits for the metadata of a service.
+_META_PAIRS_MAX: Final = 64
+_META_KEY_MAX: Final = 128
+_META_VALUE_MAX: Final = 512
 Copies = dict[tuple[str, str], Record]  # registrations by node, in lowercase, and service ID
 
 
@@ -61,8 +65,22 @@ def desired_copies(source: Catalog, target: Catalog) -> Copies:
             "Status": instance.status,
         }
         service = instance.definition | {"ID": copy_id, "Address": instance.address}
+        if isinstance(target.side, Consul):
+            service = compact(service | {"Meta": meta_for_consul(instance)})
         copies[node["Node"].lower(), copy_id] = node | {"Service": service, "Check": check}
     return copies
+
+
+def meta_for_consul(instance: Instance) -> dict[str, str]:
+    """Eureka and Nacos allow metadata, such as `management.port`, for which Consul would reject the whole copy."""
+    meta: dict[str, str] = {}
+    for key, value in sorted(instance.meta.items()):
+        new_key = re.sub("[^A-Za-z0-9_-]", "_", key)
+        is_taken = new_key != key and new_key in instance.meta
+        fits = 0 < len(key) <= _META_KEY_MAX and len(value.encode()) <= _META_VALUE_MAX
+        if fits and not is_taken and not key.startswith("consul-") and len(meta) < _META_PAIRS_MAX:
+            meta[new_key] = value
+    return meta
 
 
 def _node_for(instance: Instance, source: Catalog, target: Catalog) -> Record:

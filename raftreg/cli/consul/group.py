@@ -35,7 +35,12 @@ def consul() -> None:
 def _both_sides(command: Callable[..., None]) -> Callable[..., None]:
     """Add the shared options. The command gets Consul and raftreg as its first arguments."""
 
-    @click.option("--consul-addr", required=True, metavar="[http[s]://]HOST:PORT", help="A Consul server.")
+    @click.option(
+        "--consul-addr",
+        required=True,
+        metavar="[http[s]://]HOST:PORT",
+        help="A Consul server or client agent.",
+    )
     @click.option("--consul-token-file", metavar="FILE", help="File with a management token of Consul.")
     @click.option("--consul-ca-file", metavar="FILE", help="PEM file with the CAs to trust for Consul.")
     @click.option(

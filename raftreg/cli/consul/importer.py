@@ -12,7 +12,7 @@ from raftreg.cli.consul.import_keys import import_keys, read_entries
 from raftreg.cli.consul.records import Record, omit, pick
 from raftreg.cli.consul.report import ImportReport, rejection
 from raftreg.cli.consul.rule_differences import RuleDifferences
-from raftreg.cli.consul.sides import Side, verify_both
+from raftreg.cli.consul.sides import Consul, Side, verify_both
 from raftreg.model.acl import ANONYMOUS_SECRET
 
 # Consul has no route that lists the kinds. The entries of `service-intentions` are reported as intentions.
@@ -36,22 +36,24 @@ class _Contents:
             self.catalog.refresh()
 
 
-def run_import(consul: Side, report: ImportReport) -> None:
+def run_import(consul: Consul, report: ImportReport) -> None:
     raftreg = report.raftreg
     verify_both(consul, raftreg)
     agent = consul.read("agent/self")
-    if agent["Config"].get("Server") is False:
+    if agent["Config"].get("Server") is False and consul.acl_mode == raftreg.acl_mode == "allow":
+        # A client that omits `default_policy` shows "allow", even if the servers deny.
         raise CommandFailed(
-            "This Consul agent is a client, and does not show the servers' ACL settings. "
+            "This Consul agent is a client, and cannot confirm that the servers allow by default as raftreg does. "
             "Name a server with `--consul-addr`."
         )
     _warn_about_agent_scope(raftreg)
     _report_unsupported(report, consul)
     source = _Contents(consul)
     target = _Contents(raftreg)
+    differences = _rule_differences(source, has_key_list_policy=_has_key_list_policy(consul, agent))
     with progress(lambda: f"importing ACLs, queries and instances: {report.summary()}"):
         # ACLs come first, so that the anonymous token's deny rules protect the data from the start.
-        unequal_secrets = AclImport(report, source.acls, target.acls, _rule_differences(agent, source)).run()
+        unequal_secrets = AclImport(report, source.acls, target.acls, differences).run()
         lacks_anonymous_rules = source.acls.has_anonymous_rules and ANONYMOUS_SECRET in unequal_secrets
         if lacks_anonymous_rules and raftreg.acl_mode == "allow":
             report.add(
@@ -65,10 +67,17 @@ def run_import(consul: Side, report: ImportReport) -> None:
     import_keys(report, source.keys, target.keys)
 
 
-def _rule_differences(agent: Record, consul: _Contents) -> RuleDifferences:
+def _has_key_list_policy(consul: Consul, agent: Record) -> bool:
+    if agent.get("DebugConfig", {}).get("ACLEnableKeyListPolicy"):
+        return True
+    # A client does not show the servers' setting. Without it, they filter a list and never reject it.
+    return consul.forbids_listing(ANONYMOUS_SECRET)
+
+
+def _rule_differences(consul: _Contents, *, has_key_list_policy: bool) -> RuleDifferences:
     return RuleDifferences(
         knows_mesh=consul.acls.knows_mesh,
-        has_key_list_policy=bool(agent.get("DebugConfig", {}).get("ACLEnableKeyListPolicy")),
+        has_key_list_policy=has_key_list_policy,
         names={
             "service": sorted({instance.name for instance in consul.catalog.instances()}),
             "node": [node["Node"] for node in consul.catalog.nodes.values()],

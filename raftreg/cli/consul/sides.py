@@ -4,6 +4,7 @@ import http.client
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
+from contextlib import closing
 from typing import Any, Final
 
 from raftreg.api.schema.acl import UUID
@@ -24,6 +25,7 @@ from raftreg.tls.client import ClientTls
 
 _ACL_MODES: Final = ("off", "allow", "deny")  # from the least strict
 _TIMEOUT_S: Final = 30
+_UNKNOWN_SECRET: Final = "raftreg-probe"
 _ERROR_LENGTH_MAX: Final = 200
 _REJECTIONS: Final = (400, 404, 409, 413, 422, 500, 507)
 
@@ -163,6 +165,19 @@ class Consul(Side):
         if self._connection is not None:
             self._connection.close()
             self._connection = None
+
+    def verify(self) -> None:
+        super().verify()
+        # An agent without ACLs still forwards tokens, and only servers with ACLs reject an unknown one.
+        if self.acl_mode == "off" and self.forbids_listing(_UNKNOWN_SECRET):
+            raise CommandFailed(
+                "Consul's servers have ACLs, but this agent does not. Name a server with `--consul-addr`."
+            )
+
+    def forbids_listing(self, secret: str) -> bool:
+        """Return whether the servers reject this token's request for the keys under an unused prefix."""
+        with closing(Consul(self._address, lambda: secret, self._tls)) as caller:
+            return caller.get("kv/.raftreg-probe/", accept=(403, 404), keys=True).status == 403
 
     def _connect(self) -> http.client.HTTPConnection:
         if isinstance(self._address, HttpsAddress):

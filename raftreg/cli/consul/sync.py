@@ -11,6 +11,7 @@ from raftreg.cli.consul.copies import (
     SYNC_SERVICE,
     CatalogWrite,
     desired_copies,
+    meta_for_consul,
     originals,
     plan_writes,
     removal,
@@ -60,7 +61,7 @@ class Sync:
                 warn("The sync works again.")
             self._has_failed = False
             status = "warning" if problems else "passing"
-            messages = {*problems, *self._notes()}
+            messages = {*problems, *self._notes(), *self._omitted_meta()}
         if not self._dry_run:
             try:
                 self._report_health(status, "\n".join(problems[:_LISTED_MAX]))
@@ -112,6 +113,13 @@ class Sync:
             summary += f" and {len(remaining) - _LISTED_MAX} more"
         unknown = {field for instance in in_consul for field in instance.unknown_fields}
         return [summary, describe_unknown(unknown)] if unknown else [summary]
+
+    def _omitted_meta(self) -> set[str]:
+        return {
+            f"The copies of {instance.name} lack the metadata that Consul cannot store."
+            for instance in originals(self._raftreg)
+            if len(meta_for_consul(instance)) < len(instance.meta)
+        }
 
     def _report_health(self, status: str, output: str) -> None:
         raftreg = self._raftreg.side
