@@ -144,13 +144,15 @@ def test_a_handler_may_read_a_setting_in_a_new_child(run, first):
         registry = Client()
         settings = registry.config(PREFIX, Pool)
         logging.basicConfig(level=logging.DEBUG, handlers=[Handler()])
-        if os.fork() == 0:
+        child = os.fork()
+        if child == 0:
             signal.alarm(30)
             logging.info("The worker has started.")
             wait_for(lambda: settings.value.size == 2)
             os._exit(0)
         registry.kv.put(KEY, "2")
-        print(os.wait()[1])
+        # gevent may have reaped the child already, and keeps its status only for waitpid.
+        print(os.waitpid(child, 0)[1])
     """
     assert "0" == run(program, first=first)
 
