@@ -1,6 +1,6 @@
 """Measures `raftreg kubernetes sync` with three nodes and a real API server.
 
-    tests/clients/install.sh helm etcd kubernetes
+    tests/interop/install.sh helm etcd kubernetes
     bench/run.sh kubernetes [--pods 5000] [--services 1] [--rate 100] [--controller]
 
 It registers all pods, changes single pods and instances, idles, restarts the sync, and replaces every pod. Writes are
@@ -24,8 +24,8 @@ from typing import Any
 
 from bench.harness.cli import new_parser, run_main
 from bench.harness.clusters import newest_term, temporary_cluster
-from tests.clients.kubernetes_cluster import ControlPlane, Namespace
 from tests.e2e.cluster import Cluster, wait_until
+from tests.interop.kubernetes_cluster import ControlPlane, Namespace
 
 CHANGES = 10
 IDLE_S = 10

@@ -2,7 +2,7 @@
 
 Usage: raftreg demo --kill-every 25s, then a few minutes later: python docs/update_screenshots.py [ADDRESS]
 
-It needs Playwright and Chromium. `tests/clients/install.sh fonts` provides the fonts, if the system lacks them.
+It needs Playwright and Chromium. `tests/interop/install.sh fonts` provides the fonts, if the system lacks them.
 """
 
 import os

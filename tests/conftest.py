@@ -20,7 +20,7 @@ DIRECTORY_MARKERS = {
     "bench_command": ("slow", "real_time"),
     "cli": ("slow", "real_time"),
     "client": ("slow", "real_time"),
-    "clients": ("slow", "real_time"),
+    "interop": ("slow", "real_time"),
     "conformance": ("slow", "real_time"),
     "crash": ("slow",),
     "deploy": ("slow", "real_time"),

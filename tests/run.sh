@@ -47,16 +47,16 @@ case ${1:-} in
 --all)
     shift
     # Tests that inject faults into real processes run after the others, which keep every core busy.
-    processes=(tests/{matrix,e2e,verify,bench_command,clients,ui})
+    processes=(tests/{matrix,e2e,verify,bench_command,interop,ui})
     suite=("${processes[@]/#/--ignore=}")
     # Many slow tests wait for timeouts, so it takes one more worker than cores to keep the cores busy.
     parallel=(--numprocesses $(($(nproc 2>/dev/null || sysctl -n hw.ncpu) + 1)) --dist loadfile)
     ;;
 --clients)
     shift
-    ./tests/clients/install.sh --all
+    ./tests/interop/install.sh --all
     export RAFTREG_CLIENTS=all
-    set -- tests/clients --slow-clients "$@"
+    set -- tests/interop --slow-clients "$@"
     ;;
 esac
 

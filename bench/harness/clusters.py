@@ -62,7 +62,7 @@ def restart_s(node: Node) -> float:
 
 
 def find_program(name: str) -> str:
-    """Prefer the program that tests/clients/install.sh installed."""
+    """Prefer the program that tests/interop/install.sh installed."""
     return str(next(ROOT.glob(f".clients/{name}*/usr/bin/{name}"), name))
 
 

@@ -3,8 +3,8 @@
 import subprocess
 
 from raftreg.cli.services.export import make_manifests
-from tests.clients.installed import needs, python_of
 from tests.deploy.test_chart import JUDGE, VERSIONS
+from tests.interop.installed import needs, python_of
 
 
 def _register(cli, name, address, port, *more):

@@ -1,4 +1,4 @@
-"""`raftreg kubernetes sync` before it connects. tests/clients/test_kubernetes.py covers the rest."""
+"""`raftreg kubernetes sync` before it connects. tests/interop/test_kubernetes.py covers the rest."""
 
 import subprocess
 import sys

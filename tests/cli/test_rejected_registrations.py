@@ -2,8 +2,8 @@
 
 import json
 
-from tests.clients.acl_cluster import closed
 from tests.e2e.cluster import request
+from tests.interop.acl_cluster import closed
 
 REGISTER = "/v1/agent/service/register"
 

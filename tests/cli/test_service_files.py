@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from tests.cli.test_cli import Runner
-from tests.clients.acl_cluster import closed
 from tests.e2e.cluster import request
+from tests.interop.acl_cluster import closed
 
 pytestmark = pytest.mark.quick
 

@@ -6,8 +6,8 @@ import os
 import ssl
 import subprocess
 
-from tests.clients.installed import CLIENTS
 from tests.e2e.cluster import free_ports, wait_until
+from tests.interop.installed import CLIENTS
 
 HELM = CLIENTS / "helm" / "package" / "bin" / "helm"
 

@@ -1,6 +1,6 @@
 """Docker in its own network namespace, so that it needs no host ports.
 
-It pulls nothing: `tests/clients/install.sh images` creates the base images.
+It pulls nothing: `tests/interop/install.sh images` creates the base images.
 """
 
 import ctypes
@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.clients.installed import CLIENTS, ROOT
 from tests.e2e.cluster import wait_until
+from tests.interop.installed import CLIENTS, ROOT
 
 _OFFLINE = ("--change=ENV PIP_NO_INDEX=1", "--change=ENV PIP_FIND_LINKS=/wheels")  # the base has them
 _NEW_NETWORK = 0x40000000  # CLONE_NEWNET
@@ -27,7 +27,7 @@ def needs_engine():
     if os.geteuid():
         missing.append("root")
     if not (CLIENTS / "images" / "installed").exists():
-        missing.append("the base image (tests/clients/install.sh images)")
+        missing.append("the base image (tests/interop/install.sh images)")
     return pytest.mark.skipif(bool(missing), reason=f"missing: {', '.join(missing)}")
 
 

@@ -8,8 +8,8 @@ import subprocess
 import pytest
 
 from raftreg.config.settings import SETTINGS, parse_cluster_key
-from tests.clients.installed import ROOT, needs, python_of
 from tests.deploy.api_server import HELM, ApiServer
+from tests.interop.installed import ROOT, needs, python_of
 
 CHART = ROOT / "cluster" / "chart"
 MANIFEST = ROOT / "cluster" / "kubernetes.yaml"

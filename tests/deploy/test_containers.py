@@ -6,9 +6,9 @@ import time
 
 import pytest
 
-from tests.clients.installed import ROOT
 from tests.deploy.engine import Engine, needs_engine
 from tests.e2e.cluster import request, wait_until
+from tests.interop.installed import ROOT
 
 pytestmark = needs_engine()
 ABOVE_BASE_MAX = 130_000_000

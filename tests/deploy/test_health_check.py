@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.clients.installed import ROOT
 from tests.e2e.cluster import free_ports, wait_until
+from tests.interop.installed import ROOT
 
 RAFTREG = Path(sys.executable).with_name("raftreg")
 

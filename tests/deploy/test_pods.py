@@ -5,12 +5,12 @@ import subprocess
 
 import pytest
 
-from tests.clients.installed import needs, python_of
 from tests.deploy.engine import Engine, needs_engine
 from tests.deploy.pods import Pods
 from tests.deploy.test_chart import EVERYTHING, TO_JSON, render
 from tests.e2e.cluster import wait_until
 from tests.e2e.witness import acks_again, under_traffic, witnessed
+from tests.interop.installed import needs, python_of
 
 FIVE = [f"raftreg-{number}" for number in range(5)]
 

@@ -7,9 +7,9 @@ import zipfile
 
 import pytest
 
-from tests.clients.installed import ROOT, needs
 from tests.deploy.api_server import HELM
 from tests.docs.pages import free_base
+from tests.interop.installed import ROOT, needs
 
 pytestmark = pytest.mark.skipif(not (ROOT / ".git").exists(), reason="a release is built from a git clone")
 

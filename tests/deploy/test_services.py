@@ -8,9 +8,9 @@ from contextlib import ExitStack
 import pytest
 
 from tests.cli.test_cli import Runner
-from tests.clients.installed import CLIENTS, ROOT, needs, python_of
 from tests.dev_node import DevNode
 from tests.e2e.cluster import free_ports, request, wait_until
+from tests.interop.installed import CLIENTS, ROOT, needs, python_of
 from tests.tracing.collector import Collector
 
 pytestmark = needs("services", "nats")

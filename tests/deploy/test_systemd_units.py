@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.clients.installed import ROOT, needs_program
+from tests.interop.installed import ROOT, needs_program
 
 UNITS = ROOT / "cluster" / "systemd"
 SERVICES = ("raftreg.service", "raftreg-backup.service")

@@ -4,12 +4,12 @@ import subprocess
 
 import pytest
 
-from tests.clients.installed import CLIENTS, ROOT, needs, needs_program
 from tests.docs.pages import blocks
+from tests.interop.installed import CLIENTS, ROOT, needs, needs_program
 
 pytestmark = pytest.mark.slow
 
-JUDGE = ROOT / "tests" / "clients" / "judge_istio.mjs"
+JUDGE = ROOT / "tests" / "interop" / "judge_istio.mjs"
 
 
 @needs("istio")

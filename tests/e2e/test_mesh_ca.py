@@ -5,9 +5,9 @@ import json
 import pytest
 
 from tests.cli.test_cli import Runner
-from tests.clients.managed import call
 from tests.dev_node import DevNode
 from tests.e2e.cluster import finish_get, request, start_get, wait_until
+from tests.interop.managed import call
 from tests.mesh.cluster import ADMIN, mesh_cluster
 from tests.mesh.harness import LEAF, ROOTS, ROTATE
 

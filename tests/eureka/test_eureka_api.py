@@ -21,7 +21,7 @@ XML = b"""<?xml version="1.0"?><instance><hostName>h</hostName><app>SHOP</app><i
 
 @pytest.mark.parametrize("path", RECORDED, ids=lambda path: path.stem)
 async def test_recorded_requests_of_real_clients_get_the_same_statuses(path):
-    """tests/clients/test_eureka.py records them."""
+    """tests/interop/test_eureka.py records them."""
     async with serving() as server:
         await server.consul("agent/service/register", {"Name": "pay", "Port": 1, "Meta": {"1st": "\x01"}})
         for line in path.read_text().splitlines():

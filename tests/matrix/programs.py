@@ -13,8 +13,8 @@ import time
 from contextlib import closing, suppress
 from pathlib import Path
 
-from tests.clients.installed import ENVOY, ROOT
 from tests.e2e.cluster import free_ports
+from tests.interop.installed import ENVOY, ROOT
 from tests.kubernetes.fake_api_server import FakeApiServer
 
 TTL_S = 15  # of locks

@@ -16,7 +16,7 @@ from contextlib import closing
 
 import pytest
 
-from tests.clients.installed import needs
+from tests.interop.installed import needs
 from tests.matrix import faults
 from tests.matrix.outcomes import Programs
 from tests.matrix.programs import kind_of

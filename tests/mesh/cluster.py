@@ -4,8 +4,8 @@ import json
 from contextlib import contextmanager
 
 from raftreg.versions import MESH
-from tests.clients.managed import MANAGEMENT_TOKEN, call
 from tests.e2e.cluster import Cluster, wait_until
+from tests.interop.managed import MANAGEMENT_TOKEN, call
 from tests.mesh.harness import CONFIGURATION
 
 ADMIN = {"X_Consul_Token": MANAGEMENT_TOKEN}

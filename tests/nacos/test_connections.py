@@ -34,7 +34,7 @@ def _stable(value):
 
 @pytest.mark.parametrize("path", RECORDED, ids=lambda path: path.stem)
 async def test_recorded_requests_get_the_responses_that_their_client_accepted(path):
-    """tests/clients/test_nacos.py records them."""
+    """tests/interop/test_nacos.py records them."""
     async with nacos_node() as node:
         clients = {}
         for line in path.read_text().splitlines():

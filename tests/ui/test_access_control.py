@@ -7,8 +7,8 @@ from datetime import datetime, timedelta
 import pytest
 from playwright.sync_api import Page, expect
 
-from tests.clients.installed import CLIENTS, needs
 from tests.dev_node import DevNode
+from tests.interop.installed import CLIENTS, needs
 from tests.ui.chromium import needs_chromium
 from tests.ui.registry_client import RegistryClient
 

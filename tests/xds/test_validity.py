@@ -20,7 +20,7 @@ from raftreg.xds.fault_injection import Fault
 from raftreg.xds.protobuf import PROXYLESS, WIRE, DiscoveryResponse
 from raftreg.xds.resources import ResourceRequest, Traffic
 from raftreg.xds.steps import finish
-from tests.clients.installed import ENVOY, needs
+from tests.interop.installed import ENVOY, needs
 from tests.xds.envoy_rules import violations
 from tests.xds.fixtures import instance, made, resources, row
 
