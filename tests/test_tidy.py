@@ -304,11 +304,84 @@ def test_the_core_imports_no_feature():
     }
 
 
-@pytest.mark.parametrize(("member", "count_max"), [("state", 111), ("consensus", 33)])
-def test_handlers_use_unguarded_members_no_more_often(member, count_max):
-    """No ACL filters them, so prefer a query. These numbers may only fall."""
-    text = "".join(path.read_text(encoding="utf-8") for path in _sources("raftreg/api"))
-    assert len(re.findall(rf"registry\.{member}\b", text)) <= count_max
+# The modules of raftreg/api that may use these members of the registry. No ACL filters what they read there, so prefer
+# a query. Before you add a module, make sure that it checks the token's permissions for whatever it reveals.
+UNGUARDED_ACCESS = {
+    "state": {
+        "context.py",
+        "endpoints/acl/auth_methods.py",
+        "endpoints/acl/binding_rules.py",
+        "endpoints/acl/bootstrap.py",
+        "endpoints/acl/login.py",
+        "endpoints/acl/policies.py",
+        "endpoints/acl/roles.py",
+        "endpoints/acl/tokens.py",
+        "endpoints/acl/validation.py",
+        "endpoints/agent/checks.py",
+        "endpoints/agent/host_view.py",
+        "endpoints/agent/node.py",
+        "endpoints/agent/records.py",
+        "endpoints/agent/services.py",
+        "endpoints/agent/sidecars.py",
+        "endpoints/catalog.py",
+        "endpoints/catalog_stream.py",
+        "endpoints/configuration/__init__.py",
+        "endpoints/configuration/history.py",
+        "endpoints/configuration/rollback.py",
+        "endpoints/configuration/rollouts.py",
+        "endpoints/configuration/rules.py",
+        "endpoints/configuration/timelines.py",
+        "endpoints/mesh/ca.py",
+        "endpoints/mesh/intentions.py",
+        "endpoints/operator.py",
+        "endpoints/overview/activity.py",
+        "endpoints/overview/doctor.py",
+        "endpoints/overview/events.py",
+        "endpoints/overview/explain.py",
+        "endpoints/overview/summaries.py",
+        "endpoints/snapshot.py",
+        "endpoints/status.py",
+        "endpoints/xds_rest.py",
+        "event_filters.py",
+        "hot_routes.py",
+        "middleware/audit.py",
+        "middleware/rate_limit.py",
+        "moved_records.py",
+        "registry_calls.py",
+        "schema/central_config.py",
+        "schema/event_stream.py",
+    },
+    "consensus": {
+        "admission.py",
+        "auth.py",
+        "endpoints/agent/node.py",
+        "endpoints/catalog_stream.py",
+        "endpoints/event.py",
+        "endpoints/members.py",
+        "endpoints/operator.py",
+        "endpoints/overview/doctor.py",
+        "endpoints/overview/events.py",
+        "endpoints/overview/explain.py",
+        "endpoints/overview/summaries.py",
+        "endpoints/snapshot.py",
+        "endpoints/status.py",
+        "endpoints/txn.py",
+        "endpoints/xds_rest.py",
+        "member_ids.py",
+    },
+}
+
+
+@pytest.mark.parametrize("member", UNGUARDED_ACCESS)
+def test_only_permitted_modules_use_unguarded_members(member):
+    users = {
+        path.relative_to(PACKAGE / "api").as_posix()
+        for path in _sources("raftreg/api")
+        if re.search(rf"registry\.{member}\b", path.read_text(encoding="utf-8"))
+    }
+    permitted = UNGUARDED_ACCESS[member]
+    assert set() == users - permitted, f"registry.{member} bypasses ACLs: use a query"
+    assert set() == permitted - users, "remove these modules from UNGUARDED_ACCESS"
 
 
 def test_no_eval_and_no_print_outside_the_command_line() -> None:
