@@ -1,4 +1,7 @@
-"""Resolves a request's token to its permissions, and stores this node's agent tokens."""
+"""Resolves a request's token to its permissions, and stores this node's agent tokens.
+
+Permissions are cached until the ACLs change: by token, or by address for a client without one.
+"""
 
 import asyncio
 import json

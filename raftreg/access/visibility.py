@@ -5,8 +5,9 @@ read the same of these names see the same rows. So the names are collected once 
 the key under which the filtered rows and their encoded bodies are cached. Computing that key takes a binary search per
 rule, however many rows the result has.
 
-A few filters look at more than these names, for example to hide a secret. That is detected while they run, and their
-results are shared only by tokens with the same rules.
+A few filters look at more than these names: those for secrets, prepared queries, intentions that are visible by their
+source, and key listings with folders. That is detected while they run, and their results are shared only by tokens with
+the same rules.
 """
 
 import asyncio

@@ -2,7 +2,9 @@
 
 Only reads that set `Response.repeat` are cached. An entry is served while its result is unchanged and the local state
 is fresh enough for its consistency mode. Middleware that must see every request clears `repeat`. `clear` empties the
-cache, for example when ACLs change.
+cache after a restore, when ACLs change, and when the HTTPS certificate loses a name.
+
+The key consists of the target, the relevant headers, and whether the connection is on loopback.
 """
 
 from collections import OrderedDict

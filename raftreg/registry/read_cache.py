@@ -1,4 +1,11 @@
-"""Read options, read results, and the result cache that identical queries share."""
+"""Read options, read results, and the result cache that identical queries share.
+
+`ResultCache` holds up to `_RESULTS_MAX` results, by query. Any write invalidates them, except that the result of a
+`CacheableQuery` lasts until that query's own index changes.
+
+Each result has `Encodings`: its filtered and encoded forms, by visible part and request parameters. They are dropped
+with the result, but the next result reuses unchanged rows. Beyond `_ENCODED_MAX` bytes in total, the cache is cleared.
+"""
 
 from collections.abc import Callable, Hashable, MutableMapping
 from dataclasses import dataclass, field

@@ -1,6 +1,7 @@
 """Caches a node's xDS resources, rebuilds them on changes, and wakes the affected clients.
 
 There is a view for each set of permissions. Views that show the same services share their resources (see `builds`).
+A build is discarded if the token's permissions changed while it ran.
 """
 
 import asyncio
