@@ -71,7 +71,7 @@ def test_container_starts_and_stops_cleanly_without_privileges(engine, restricti
 
 
 def test_image_works_as_the_base_of_a_service_image(engine, tmp_path):
-    page = (ROOT / "docs" / "deploy.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "health-checks.md").read_text(encoding="utf-8")
     (dockerfile,) = re.findall(r"```dockerfile\n(.*?)```", page, re.DOTALL)
     (tmp_path / "Dockerfile").write_text(dockerfile)
     (tmp_path / "app.py").write_text(SERVICE)
