@@ -12,6 +12,8 @@ from bench.harness.results import CPU_PER_REQUEST, RATE, Key, Results
 INDENT = "&emsp;"
 VERDICT = "raftreg against the best peer"
 DEFAULT_PEERS = ("consul", "etcd")
+# Two medians are level if the larger is at most this multiple of the smaller.
+LEVEL_RATIO = 1.1
 
 
 class Row(NamedTuple):
@@ -41,7 +43,6 @@ def _rate(title: str, case: str, workload: str = "traffic") -> list[Row]:
 def _storm(title: str, workload: str) -> list[Row]:
     metrics = {
         f"{title}: delay to the last watcher": "delay to the last watcher",
-        f"{INDENT}CPU per response": "CPU per response",
         f"{INDENT}CPU per replacement": "CPU per replacement",
         f"{INDENT}Peak memory": "peak memory",
     }
@@ -90,12 +91,7 @@ PERFORMANCE_TABLES = {
     ),
     "latency": Table(
         "Latency of one write",
-        [
-            Row("p50, etcd over JSON", _P50),
-            Row("p99, etcd over JSON", _P99),
-            Row("p50, etcd over gRPC", _P50, _OVER_GRPC),
-            Row("p99, etcd over gRPC", _P99, _OVER_GRPC),
-        ],
+        [Row("p50, etcd over gRPC", _P50, _OVER_GRPC), Row("p99, etcd over gRPC", _P99, _OVER_GRPC)],
     ),
     "failover": Table(
         "Write outage",
@@ -153,7 +149,7 @@ def _product(target: str) -> str:
 
 
 def verdict(results: Results, row: Row) -> str:
-    """Compare raftreg with the peer that has the best median. They are level if their ranges overlap."""
+    """Compare raftreg with the peer that has the best median. Noise is named, but does not hide a difference."""
     ours = results.values(row.key, "raftreg")
     peers = {name: values for name in row.peers if (values := results.values(row.key, name))}
     if not ours or not peers:
@@ -162,13 +158,15 @@ def verdict(results: Results, row: Row) -> str:
     best = (max if more_is_better else min)(peers, key=lambda name: median(peers[name]))
     theirs = peers[best]
     peer = PRODUCTS[_product(best)]
-    # The rounded values decide, so that a reader can check the verdict against the table.
-    is_higher = _rounded(min(ours)) > _rounded(max(theirs))
-    is_lower = _rounded(max(ours)) < _rounded(min(theirs))
-    if not is_higher and not is_lower:
+    ratio = median(ours) / median(theirs)
+    if 1 / LEVEL_RATIO <= ratio <= LEVEL_RATIO:
         return f"level with {peer}"
-    ratio = number(_rounded(median(ours) / median(theirs)))
-    return f"{'better' if is_higher == more_is_better else 'worse'}: {ratio} times {peer}'s"
+    is_better = ratio > 1 if more_is_better else ratio < 1
+    text = f"{'better' if is_better else 'worse'}: {number(_rounded(ratio))} times {peer}'s"
+    # The rounded values decide, so that a reader can check this against the table.
+    is_above = _rounded(min(ours)) > _rounded(max(theirs))
+    is_below = _rounded(max(ours)) < _rounded(min(theirs))
+    return text if is_above or is_below else f"{text} (rounds overlap)"
 
 
 def _cells(results: Results, row: Row) -> list[str]:

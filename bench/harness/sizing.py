@@ -30,6 +30,7 @@ from bench.harness.fleet_clients import (
 from bench.harness.fleet_cluster import fleet_cluster, start_fleet
 from bench.harness.machine import cpu_meter
 from bench.harness.watchers import watchers
+from raftreg.runtime.memory import budget_for
 
 PROBES, WOKEN_WATCHERS = "probes", "woken watchers"
 TITLES = {
@@ -51,7 +52,8 @@ LEADER_SHARE_MAX = 0.5
 EXAMPLE_INTERVAL_S = 10
 # Memory is measured with this many times the fleet's instances, so that a node's fixed costs hardly count.
 MEMORY_FACTOR = 15
-EXAMPLE_INSTANCES, EXAMPLE_WATCHERS = 10_000, 2_000
+NODE_MEMORY_MIB = {"512 MiB": 512, "1 GiB": 1024, "2 GiB": 2048, "4 GiB": 4096}
+INSTANCE_BYTES = 5 * 1024
 SETTLE_S = 1.0
 
 
@@ -147,13 +149,30 @@ def memory(size: Size, options: argparse.Namespace) -> str:
         [f"Each open TLS connection, measured with {clients:,}", f"{connection_mib * 1024:.1f} KiB"],
         [f"Each watcher, measured with {clients:,}", f"{watcher_mib * 1024:.1f} KiB"],
     ]
-    total_mib = idle_mib + EXAMPLE_INSTANCES * instance_mib
-    total_mib += (EXAMPLE_INSTANCES + EXAMPLE_WATCHERS) * connection_mib + EXAMPLE_WATCHERS * watcher_mib
-    example = (
-        f"For example, a node with {EXAMPLE_INSTANCES:,} instances and {EXAMPLE_WATCHERS:,} watchers\n"
-        f"uses about {round(total_mib, -1):,.0f} MiB if each instance and watcher has its own TLS connection to it."
-    )
-    return f"{table(['Memory of', 'Resident memory'], rows, align=False)}\n\n{example}"
+    costs = table(["Memory of", "Resident memory"], rows, align=False)
+    return f"{capacity_table(idle_mib, instance_mib, connection_mib)}\n\n{costs}"
+
+
+def capacity_table(idle_mib: float, instance_mib: float, connection_mib: float) -> str:
+    """Format how many instances fit in half of a node's memory, and in half of its default storage quota."""
+    rows = []
+    for title, memory_mib in NODE_MEMORY_MIB.items():
+        quota = budget_for(memory_mib << 20).state
+        free_mib = memory_mib / 2 - idle_mib
+        row = [title, f"{quota >> 20} MiB"]
+        for each_mib in (instance_mib, instance_mib + connection_mib):
+            instances = quota / 2 / INSTANCE_BYTES
+            if instances * each_mib > free_mib:
+                instances = free_mib / each_mib
+            row.append(number(float(f"{instances:.2g}")))
+        rows.append(row)
+    head = [
+        "Memory of a node",
+        "Default quota",
+        "Instances with few connections",
+        "Instances with a TLS connection each",
+    ]
+    return table(head, rows, align=False)
 
 
 def _with_ttl_checks(instances: int) -> Size:

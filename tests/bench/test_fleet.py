@@ -38,7 +38,7 @@ def test_capacity_has_the_cost_of_each_operation():
 
 
 def test_memory_is_measured_for_instances_connections_and_watchers():
-    table = dict(rows("--scale", "0.005", "--memory"))
+    table = {row[0]: row[1] for row in rows("--scale", "0.005", "--memory")}
     assert float(table["Each instance, measured with 750"].removesuffix(" KiB")) > 0
     assert {"Each open TLS connection, measured with 50", "Each watcher, measured with 50"} <= set(table)
 

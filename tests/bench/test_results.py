@@ -10,7 +10,7 @@ import pytest
 
 from bench import versus
 from bench.compare import compare
-from bench.harness import doc_tables, tables
+from bench.harness import doc_tables, sizing, tables
 from bench.harness.clusters import ROOT
 from bench.harness.goals import GOALS, evaluate
 from bench.harness.pages import read_block
@@ -104,12 +104,14 @@ def test_only_changes_beyond_the_noise_are_reported():
     ("ours", "expected"),
     [
         ((30.0, 40.0, 50.0), "better: 2 times etcd's"),
-        ((24.0, 40.0, 50.0), "level with etcd"),
-        ((5.0, 10.0, 16.0), "level with etcd"),
+        ((24.0, 40.0, 50.0), "better: 2 times etcd's (rounds overlap)"),
+        ((5.0, 21.0, 50.0), "level with etcd"),
+        ((5.0, 19.0, 50.0), "level with etcd"),
+        ((5.0, 14.0, 50.0), "worse: 0.7 times etcd's (rounds overlap)"),
         ((5.0, 10.0, 14.0), "worse: 0.5 times etcd's"),
     ],
 )
-def test_a_difference_within_the_range_is_called_level(ours, expected):
+def test_only_medians_within_a_tenth_are_called_level(ours, expected):
     found = results(ours, peer=(15.0, 20.0, 25.0), consul=(1.0, 2.0, 3.0))
     assert expected == doc_tables.verdict(found, doc_tables.Row("Key writes", KEY))
 
@@ -158,6 +160,18 @@ def test_a_workload_updates_only_its_own_rows_and_tables(clone):
 def test_a_table_without_results_of_raftreg_is_not_written(clone):
     doc_tables.update_docs(measured("failover", {"etcd": 1.0}), clone, "failover")
     assert (ROOT / "docs/performance.md").read_bytes() == (clone / "docs/performance.md").read_bytes()
+
+
+def test_a_slower_write_is_worse_although_the_rounds_overlap():
+    found = measured("writes", {"raftreg": 1.4, "etcd-grpc": 1.0})
+    row = doc_tables.PERFORMANCE_TABLES["latency"].rows[0]
+    assert "worse: 1.4 times etcd's (rounds overlap)" == doc_tables.verdict(found, row)
+
+
+def test_capacity_is_limited_by_the_quota_or_by_connections():
+    text = sizing.capacity_table(idle_mib=62, instance_mib=6 / 1024, connection_mib=58 / 1024)
+    # Half the quota is 64 MiB at 5 KiB each. Half the memory leaves 450 MiB at 64 KiB each.
+    assert "| 1 GiB | 128 MiB | 13,000 | 7,200 |" in text
 
 
 def test_the_page_has_a_place_for_every_table():
