@@ -1,6 +1,9 @@
 """Redirects catalog writes that name a lost member to the nodes that store its instances meanwhile.
 
 This happens before authorization, so a token needs its permissions on the record that really changes.
+
+The redirection is not atomic with the write. A registration takes one write per node, and a transaction that races with
+a move may not find its instance. With `cas` or `delete-cas`, such a transaction fails.
 """
 
 from collections.abc import Iterable

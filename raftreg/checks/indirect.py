@@ -97,7 +97,8 @@ class IndirectProbes:
             return []
         began = self._registry.clock.now()
         try:
-            # The wait for a slot counts too, so that a mass failure builds no backlog.
+            # The wait for a slot counts too, so that a mass failure builds no backlog. The price is that a
+            # healthy target may count as unreachable while all slots are taken.
             async with asyncio.timeout(_timeout_s(check) + _OVERTIME_S), self._slots:
                 outcome = await self._probe_once(check)
         except TimeoutError:

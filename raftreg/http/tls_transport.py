@@ -2,6 +2,8 @@
 
 The TLS transports of asyncio and uvloop encrypt a write of any size at once, into a buffer that never shrinks. They
 pass the result to a second transport, whose buffer they neither report nor flush before the shutdown times out.
+
+Their receive buffers remain: a connection that has sent a large request keeps up to 0.6 MiB until it closes.
 """
 
 import asyncio

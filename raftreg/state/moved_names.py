@@ -1,4 +1,7 @@
-"""Resolves a node and an ID that a client holds to the record that was moved away from that node when it was lost."""
+"""Resolves a node and an ID that a client holds to the record that was moved away from that node when it was lost.
+
+The name of a removed member resolves only until its instance moves again.
+"""
 
 from bisect import bisect_left
 from collections.abc import Iterator
