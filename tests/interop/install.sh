@@ -101,11 +101,6 @@ install_images() {
 # What the example services need, and the queue between them.
 install_services() { venv services -r cluster/services/requirements.txt; }
 install_nats() { debian nats bookworm nats-server; }
-# The schemas of Istio for its manifests.
-install_istio() {
-    mkdir -p "$root/istio" &&
-        npm install --silent --no-audit --no-fund --prefix "$root/istio" @kubernetes-models/istio@3.0.1 yaml@2
-}
 # The accessibility checker for the web UI, and the fonts of its screenshots.
 install_axe() { mkdir -p "$root/axe" && npm install --silent --no-audit --no-fund --prefix "$root/axe" axe-core@4.10.3; }
 install_fonts() { debian fonts bookworm fonts-inter fonts-jetbrains-mono fonts-wqy-microhei; }
@@ -165,7 +160,7 @@ slow+=(nacos-1.4.2 nacos-node)
 names=("$@")
 if [[ $* == --all ]]; then names=(); else slow=(); fi
 ((${#names[@]})) || names=(py-consul python-consul node consul prometheus haproxy patroni traefik vault terraform envoy images
-    helm etcd kubernetes services nats istio axe grpc-go go-api grpc-java)
+    helm etcd kubernetes services nats axe grpc-go go-api grpc-java)
 # The base image contains the wheels of the dependencies.
 [[ pyproject.toml -nt $root/images/installed ]] && rm -f "$root/images/installed"
 cmp -s tests/interop/grpc_clients/go/main.go "$root/grpc-go/main.go" || rm -f "$root/grpc-go/installed"

@@ -1,4 +1,4 @@
-"""The manual's migration of the sample services to mutual TLS."""
+"""The manual's first example of mutual TLS, and its migration of the sample services."""
 
 from collections import Counter
 from contextlib import ExitStack, closing
@@ -11,6 +11,12 @@ from tests.interop.installed import CLIENTS, ENVOY, needs
 from tests.interop.rollouts import steady_traffic
 
 pytestmark = [needs("envoy", "services"), pytest.mark.timeout(240)]
+
+PAGE = list(blocks("docs/mutual-tls.md"))
+SETUP = PAGE[:2]  # starts a node, and creates the CA
+WITH_ENVOY = [block for block in PAGE if block.how.startswith("envoy")]
+FIRST_EXAMPLE = WITH_ENVOY[:3]  # the server, the caller, and the calls
+MIGRATION = WITH_ENVOY[3:]
 
 
 class MigratingReader(Reader):
@@ -25,6 +31,12 @@ class MigratingReader(Reader):
         process.wait(30)
 
 
+def test_the_first_call_is_denied_until_an_intention_allows_it(tmp_path):
+    with closing(Reader(tmp_path, ENVOY.parent)) as reader:
+        for block in SETUP + FIRST_EXAMPLE:
+            reader.check(block)
+
+
 def test_the_migration_fails_no_request(tmp_path):
     with closing(MigratingReader(tmp_path, CLIENTS / "services" / "bin", ENVOY.parent)) as reader:
 
@@ -34,9 +46,8 @@ def test_the_migration_fails_no_request(tmp_path):
         def order():
             return post("order", f'{{"user": "{user}", "item": "tea"}}').status
 
-        page = list(blocks("docs/mutual-tls.md"))
         with ExitStack() as traffic:
-            for block in (*page[:2], *(one for one in page if one.how.startswith("envoy"))):
+            for block in SETUP + MIGRATION:
                 if "--id order-new" in block.code:
                     user = post("user", '{"name": "Ada"}').json()["id"]
                     wait_until("an order", lambda: order() == 201, 60)
