@@ -120,7 +120,10 @@ def tls_source(
     client_cert: str | Path | None,
     client_key: str | Path | None,
 ) -> ReloadingTls:
-    """Return the TLS settings for a client's arguments. Raises ConfigError if a given file is unusable."""
+    """Return the TLS settings for a client's arguments. Raises ConfigError if a given file is unusable.
+
+    After `truststore.inject_into_ssl()`, connections trust the system's CAs in addition to `ca_file`.
+    """
     # A certificate must not be paired with another one's key from the environment.
     files = {"CACERT": ca_file, "CLIENT_CERT": client_cert, "CLIENT_KEY": client_key or client_cert}
     given = {variable: str(anchored_path(file)) for variable, file in files.items() if file}

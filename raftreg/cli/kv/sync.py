@@ -1,4 +1,9 @@
-"""`raftreg kv sync` makes the keys below a prefix equal to a directory of plain files."""
+"""`raftreg kv sync` makes the keys below a prefix equal to a directory of plain files.
+
+If two jobs sync different commits at once, either the keys end up matching one commit, or a job fails. It can fail
+after it has written, if the other job only adds keys or the keys exceed one transaction. The keys are then a mixture
+of both commits until the next sync.
+"""
 
 import json
 from collections import Counter
