@@ -97,6 +97,18 @@ def test_a_rejected_sidecar_is_unhealthy_until_it_gets_updates(envoy):
     assert "" == envoy.run(1, SUCCESS)
 
 
+def test_envoy_gets_time_to_retry_after_a_permission_returns(envoy, capsys):
+    envoy.failure = Forbidden("the token lacks a permission")
+    envoy.run(15, FAILURE)
+    envoy.failure = None
+    envoy.run(8, FAILURE)
+    envoy.run(1, SUCCESS)
+    assert [
+        "raftreg: The sidecar of db gets no updates: the token lacks a permission",
+        "raftreg: The sidecar of db gets updates again.",
+    ] == capsys.readouterr().err.splitlines()
+
+
 def test_a_rejection_that_follows_an_outage_is_logged_too(envoy, capsys):
     for _ in range(2):
         envoy.failure = Unreachable("no node responds")

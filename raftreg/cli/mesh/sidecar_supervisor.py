@@ -36,6 +36,10 @@ class _Condition:
         self._recovery = recovery
         self._reported_kinds: set[str] = set()
 
+    @property
+    def is_reported(self) -> bool:
+        return bool(self._reported_kinds)
+
     def update(self, cause: str, kind: str = "") -> None:
         if cause and kind not in self._reported_kinds:
             self._reported_kinds.add(kind)
@@ -139,6 +143,8 @@ class SidecarSupervisor:
                 self._failure or "the nodes respond, but not to Envoy; check --xds and the TLS options"
             )
             is_cut_off = self._clock.now() > self._nodes_respond_since + _RECONNECT_S
+            if self._updates.is_reported and self._failure is None and not is_cut_off:
+                return ""  # The reported cause is gone, and Envoy has not retried yet.
             is_forbidden = isinstance(self._failure, Forbidden)
             may_miss_a_deny = is_cut_off or is_forbidden
         else:
