@@ -430,6 +430,7 @@ def _dns(values: SettingValues) -> _Dns:
         udp_answer_limit=values.get("dns-udp-answer-limit", int),
         enable_truncate=values.get("dns-enable-truncate", bool),
         udp_size_max=values.get("dns-udp-size-max", int),
+        udp_size_is_given=values.is_given("dns-udp-size-max"),
     )
     address = listen if isinstance(listen, Address) else None
     return {"dns": address, "dns_is_given": values.is_given("dns"), "dns_options": options}

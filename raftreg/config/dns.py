@@ -12,7 +12,9 @@ OFF = "off"
 DOMAIN = "consul"
 EVERY_SERVICE = "*"
 UDP_ANSWER_LIMIT = 3
-UDP_SIZE_MAX = 65_535  # bytes; so the size that the client offers decides, as in Consul
+UDP_SIZE_MAX = 1232  # bytes; fits into one packet on any IPv6 network
+# Resolvers offer at most this many bytes. A larger offer comes from a client that relies on UDP, such as HAProxy.
+_RESOLVER_OFFER_MAX = 4096
 _TTL_MAX = 2**31 - 1
 _PORT = 53
 _LIMIT_MAX = 1000
@@ -24,7 +26,8 @@ class ZoneAnswers(FrozenStruct, frozen=True):
 
     The keys of `service_ttls` are lowercase service names, or prefixes followed by `*`; the longest match wins.
     `udp_answer_limit` applies to clients without EDNS; 0 means no limit. `udp_size_max` caps UDP responses in bytes,
-    even if the client accepts more. `enable_truncate` sets the TC flag when records are omitted.
+    even if the client accepts more. The default cap holds only for clients that retry over TCP.
+    `enable_truncate` sets the TC flag when records are omitted.
     """
 
     service_ttls: Mapping[str, int] = field(default_factory=dict)
@@ -38,6 +41,7 @@ class ZoneAnswers(FrozenStruct, frozen=True):
 class DnsOptions(ZoneAnswers, frozen=True):
     domain: str | None = None
     recursors: tuple[Address, ...] = ()
+    udp_size_is_given: bool = False
 
 
 class ZoneSettings(ZoneAnswers, frozen=True):
@@ -47,6 +51,15 @@ class ZoneSettings(ZoneAnswers, frozen=True):
     node_name: str = ""
     alternative_domain: str | None = None
     recurses: bool = False
+    udp_size_is_given: bool = False
+
+    def udp_size_for(self, offered: int) -> int:
+        """Return the size of the largest UDP response to a client that accepts `offered` bytes."""
+        is_chosen = self.udp_size_is_given or self.udp_size_max != UDP_SIZE_MAX
+        retries_over_tcp = self.enable_truncate and offered <= _RESOLVER_OFFER_MAX
+        if is_chosen or retries_over_tcp:
+            return min(offered, self.udp_size_max)
+        return offered  # The default limit would hide healthy instances from this client.
 
     def service_ttl(self, name: str) -> int:
         ttls = self.service_ttls

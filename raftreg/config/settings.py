@@ -382,9 +382,10 @@ SETTINGS: tuple[Setting, ...] = (
     ),
     Setting(
         "dns-udp-size-max",
-        "Maximum size of a UDP response in bytes, even if the client allows more with EDNS.",
+        "Maximum size of a UDP response in bytes, even if the client allows more with EDNS. "
+        "Unless you set it, it applies only to clients that retry over TCP (see dns-enable-truncate).",
         parse_datagram_size,
-        default="65535",
+        default="1232",
         metavar="BYTES",
         in_dev=True,
     ),

@@ -202,7 +202,7 @@ class Responder:
         size = max(question.udp_size or 0, wire.UDP_SIZE_MIN)
         answers_max = settings.udp_answer_limit if size == wire.UDP_SIZE_MIN else 0
         return ResponseLimits(
-            min(size, settings.udp_size_max, UDP_SIZE_MAX), answers_max, settings.enable_truncate
+            min(settings.udp_size_for(size), UDP_SIZE_MAX), answers_max, settings.enable_truncate
         )
 
     def _plan(self, name: bytes, kind: int, is_resumed: bool) -> AnswerPlan:

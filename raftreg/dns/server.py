@@ -388,6 +388,7 @@ class DnsService:
             udp_answer_limit=options.udp_answer_limit,
             enable_truncate=options.enable_truncate,
             udp_size_max=options.udp_size_max,
+            udp_size_is_given=options.udp_size_is_given,
             recurses=bool(options.recursors),
         )
         registry = access.registry

@@ -46,6 +46,7 @@ def test_every_setting_works_as_flag_and_variable() -> None:
         udp_answer_limit=0,
         enable_truncate=True,
         udp_size_max=512,
+        udp_size_is_given=True,
     )
     assert expected == config.dns_options
     assert load({"dns": "off"}, {}, in_dev=True).dns is None

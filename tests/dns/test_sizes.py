@@ -54,13 +54,22 @@ def test_udp_response_stays_within_the_clients_size_and_the_setting() -> None:
         (4096, 1232, 1232),
         (512, 4096, 512),
     ):
-        zone = _zone(300, ZoneSettings(udp_size_max=size_max))
+        zone = _zone(300, ZoneSettings(udp_size_max=size_max, udp_size_is_given=True))
         for kind in ("A", "SRV"):
             answer = zone.ask("web.service.consul", kind, edns=edns)
             assert expected - 60 < answer.size <= expected
             assert "qr aa rd" == answer.flags
     assert 40 == len(_zone(40, ZoneSettings()).ask("web.service.consul", "SRV", edns=8192).answer)
     assert 300 == len(zone.ask("web.service.consul", udp=False).answer)
+
+
+def test_the_default_size_limits_only_clients_that_retry_over_tcp() -> None:
+    assert 40 == len(_zone(40, ZoneSettings()).ask("web.service.consul", "SRV", edns=4096).answer)
+    zone = _zone(40, ZoneSettings(enable_truncate=True))
+    truncated = zone.ask("web.service.consul", "SRV", edns=4096)
+    assert truncated.size <= 1232
+    assert "qr aa tc rd" == truncated.flags
+    assert 40 == len(zone.ask("web.service.consul", "SRV", edns=8192).answer)
 
 
 def test_tc_flag_marks_omitted_answers_when_enabled() -> None:
