@@ -101,9 +101,12 @@ class Checks:
 
     def truncates(self, journal: RaftLog, index: int) -> None:
         """Check that a node truncates no committed entry."""
-        for _, committed, term in reversed(self.committed):
+        for commit_term, committed, term in reversed(self.committed):
             if committed < index:
                 return
+            if commit_term > journal.getCurrentTerm():
+                # This node was not in the majority that committed the entry, so an old leader may replace its copy.
+                continue
             if journal.term_at(committed) == term:
                 self.violated(
                     "truncation", f"entry {committed} of term {term}, committed, is dropped from {index} on"

@@ -1,10 +1,12 @@
 """Invariant checks that no mutant triggers first, tested on synthetic logs."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from raftreg.consensus.members import Members
 from raftreg.consensus.storage.raft_log import RaftLog
-from raftreg.sim.invariants import differ_at
+from raftreg.sim.invariants import Checks, Violation, differ_at
 
 pytestmark = pytest.mark.quick
 
@@ -46,3 +48,15 @@ def test_log_matching_violation_is_detected(
 ) -> None:
     assert expected == differ_at(journal(*one), journal(*other))
     assert expected == differ_at(journal(*other), journal(*one))
+
+
+def test_only_a_node_in_an_earlier_term_may_drop_a_committed_entry():
+    checks = Checks(Mock(), frozenset({"truncation"}))
+    commit_term = 4
+    checks.committed.append((commit_term, 2, 1))  # entry 2, of term 1
+    log = journal((b"x", 1))
+    log.setCurrentTerm(commit_term - 1, None)
+    checks.truncates(log, 2)
+    log.setCurrentTerm(commit_term, None)
+    with pytest.raises(Violation, match="entry 2 of term 1"):
+        checks.truncates(log, 2)
