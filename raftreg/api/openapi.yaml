@@ -44,7 +44,7 @@ paths:
               example:
                 Node: n1
                 NodeID: 4511e660-7717-3750-3d6b-6510e20b0084
-                Version: 0.4.0
+                Version: 0.5.0
                 ClusterID: 57dd2596adedf9f3
                 Role: leader
                 Term: 2
@@ -133,7 +133,7 @@ paths:
                     Role: voter
                     Alive: true
                     Lag: 0
-                    Version: 0.4.0
+                    Version: 0.5.0
                     SnapshotIndex: 0
                     DiskFree: 67267899392
                     HTTP: 127.0.0.1:24798
@@ -181,7 +181,7 @@ paths:
               schema: {$ref: "#/components/schemas/Doctor"}
               example:
                 Node: n1
-                Version: 0.4.0
+                Version: 0.5.0
                 FeatureLevel: 12
                 Leader: n1
                 CaughtUp: true

@@ -10,8 +10,8 @@ from raftreg import __version__
 from raftreg.versions import LEVEL_MAX
 from tests.e2e.cluster import Cluster
 
-PREVIOUS_COMMIT = "e23325d5"
-PREVIOUS_VERSION = "0.3.0"
+PREVIOUS_COMMIT = "1c7823fa"
+PREVIOUS_VERSION = "0.4.0"
 DOWN_S = 1.5  # long enough for the leader to mark the node absent
 
 
