@@ -30,6 +30,7 @@ from bench.harness.fleet_clients import (
 from bench.harness.fleet_cluster import fleet_cluster, start_fleet
 from bench.harness.machine import cpu_meter
 from bench.harness.watchers import watchers
+from raftreg.bench.catalog import INSTANCE_BYTES
 from raftreg.runtime.memory import budget_for
 
 PROBES, WOKEN_WATCHERS = "probes", "woken watchers"
@@ -53,7 +54,6 @@ EXAMPLE_INTERVAL_S = 10
 # Memory is measured with this many times the fleet's instances, so that a node's fixed costs hardly count.
 MEMORY_FACTOR = 15
 NODE_MEMORY_MIB = {"512 MiB": 512, "1 GiB": 1024, "2 GiB": 2048, "4 GiB": 4096}
-INSTANCE_BYTES = 5 * 1024
 SETTLE_S = 1.0
 
 

@@ -108,7 +108,7 @@ class ClientFleet:
     @asynccontextmanager
     async def started(self) -> AsyncIterator[None]:
         """Run the clients until the block ends. Raises a RaftregError if they cannot be set up."""
-        await _wait_until("the feature level was not raised", self._is_current)
+        await wait_until_formed(self._cluster)
         with ExitStack() as stack:
             server = await asyncio.start_server(self._respond, "127.0.0.1", 0)
             stack.callback(server.close)
@@ -214,13 +214,6 @@ class ClientFleet:
         response = await self._cluster.on(node, lambda to: to.request(method, f"/v1/{path}", data))
         return json.loads(expect_ok(response).body or b"null")
 
-    async def _is_current(self) -> bool:
-        """Return whether every node has the newest feature level, and is in the catalog, which sessions need."""
-        nodes = self._cluster.nodes
-        levels = {(await self._call(node, "GET", "raftreg/status"))["FeatureLevel"] for node in nodes}
-        members = await self._call(nodes[0], "GET", "health/service/consul?passing")
-        return levels == {LEVEL_MAX} and len(members) == len(nodes)
-
     async def _all_pass(self) -> bool:
         nodes = self._cluster.nodes
         names = (*KINDS, *(f"failing-{kind}" for kind in KINDS))
@@ -293,6 +286,21 @@ def _black_hole() -> Iterator[int]:
         socket.create_connection(server.getsockname()),
     ):
         yield server.getsockname()[1]
+
+
+async def wait_until_formed(cluster: BenchCluster) -> None:
+    """Wait until every node has the newest feature level, and is in the catalog, which sessions need."""
+
+    async def get(node: str, path: str) -> Any:
+        response = await cluster.on(node, lambda connection: connection.request("GET", path))
+        return json.loads(expect_ok(response).body)
+
+    async def is_formed() -> bool:
+        levels = {(await get(node, "/v1/raftreg/status"))["FeatureLevel"] for node in cluster.nodes}
+        members = await get(cluster.nodes[0], "/v1/health/service/consul?passing")
+        return levels == {LEVEL_MAX} and len(members) == len(cluster.nodes)
+
+    await _wait_until("the feature level was not raised", is_formed)
 
 
 async def _wait_until(problem: str, holds: Callable[[], Awaitable[bool]]) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from html import escape
 from urllib.parse import quote
 
-from raftreg.bench import election, impact, summary
+from raftreg.bench import catalog, election, impact, summary
 from raftreg.bench.election import FAULTS, WRITES_PER_S
 from raftreg.bench.load import CONNECTIONS_MAX
 from raftreg.bench.replication import SMALL, WriteLatency, case_name
@@ -128,6 +128,10 @@ LOCAL = (
     "share this machine's CPUs and disk, so dedicated machines reach a higher throughput, and a real network adds its "
     "round-trip time. Raft traffic passes through a proxy, except in the replication part without --delay."
 )
+INSTANCES = (
+    f"Before each part, the instances are registered evenly through all nodes, {catalog.INSTANCES_PER_SERVICE} per "
+    "service. Each has a passing TTL check that outlasts the run. They send no heartbeats or lookups."
+)
 REMOTE = "The hardware below is that of the load generator. Times after a fault include the fault driver's command."
 
 
@@ -172,6 +176,8 @@ def page(results: BenchResults) -> str:
         "Setup": REMOTE if results.options.remote else LOCAL,
         "Hardware": "; ".join(f"{name}: {text}" for name, text in results.machine.items()),
     }
+    if results.options.instances:
+        method["Instances"] = INSTANCES
     raw = json.dumps(data, indent=1)
     parts += [
         f"<h2>Method</h2>{_definitions(method)}<h2>Raw data</h2>",

@@ -13,6 +13,7 @@ from typing import Any
 
 from raftreg import __version__
 from raftreg.bench import consistency, election, impact, machine, replication
+from raftreg.bench.catalog import PopulatedCluster
 from raftreg.bench.cluster import BenchCluster
 from raftreg.bench.load import expect_ok
 from raftreg.checkers.randomness import RandomStreams
@@ -30,7 +31,7 @@ from raftreg.verify.target import VerifyTarget
 PARTS = ("election", "replication", "consistency", "impact")
 LOAD_PARTS = ("replication", "consistency")
 ROUNDS = 10
-# Without --rounds, no round starts later than this plus the load time, so that a slow machine finishes in 3 minutes.
+# In a default run, no round starts later than this plus the load time, so that a slow machine finishes in 3 minutes.
 BUDGET_S = 120.0
 ROUND_S = 1.3
 IMPACT_S = 55.0
@@ -60,6 +61,8 @@ class BenchOptions:
     remote: Remote | None = None
     token: str = field(default="", repr=False)
     tls: ClientTls | None = None
+    # Registered in each cluster that the benchmark starts.
+    instances: int = 0
 
     def __post_init__(self) -> None:
         # Remote nodes could not probe the instances, which listen on loopback.
@@ -228,6 +231,16 @@ class _Runner:
             return options.remote
         ports = RandomStreams(options.seed).stream(self._clock.uuid())
         flags = ("--timing", options.timing, *flags)
+        if options.instances:
+            return PopulatedCluster(
+                options.nodes,
+                ports,
+                options.data,
+                flags=flags,
+                proxied=proxied,
+                instances=options.instances,
+                show=lambda step: self._progress(0.0, step),
+            )
         return LocalCluster(options.nodes, ports, options.data, flags=flags, proxied=proxied)
 
     @asynccontextmanager
@@ -251,6 +264,7 @@ class _Runner:
         warn = self._results.warnings.append
         rounds = options.rounds or ROUNDS
         order = RandomStreams(options.seed).stream("elections")
+        has_deadline = not (options.rounds or options.remote or options.instances)
         deadline = (
             self._began + BUDGET_S + options.seconds * sum(part in LOAD_PARTS for part in options.parts)
         )
@@ -262,7 +276,7 @@ class _Runner:
             plan = [(n, fault) for n in range(1, rounds + 1) for fault in order.sample(faults, len(faults))]
             failures = dict.fromkeys(faults, 0)
             for done, (number, fault) in enumerate(plan):
-                if number > 1 and stopwatch() > deadline and not (options.rounds or options.remote):
+                if has_deadline and number > 1 and stopwatch() > deadline:
                     warn(f"only {done} of {len(plan)} election rounds fit in the time; --rounds runs all")
                     return
                 if failures[fault] < FAILURES_IN_A_ROW:

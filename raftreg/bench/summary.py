@@ -65,6 +65,8 @@ def setup(results: BenchResults) -> str:
         )
     delay = f", {seconds(options.delay_s)} link delay in the replication part" if options.delay_s else ""
     where = f"{options.nodes} nodes on one machine with {results.machine['cpu'].partition(',')[0]}"
+    if options.instances:
+        where += f", {_count(options.instances, 'instance')}"
     return f"{results.product}, {where}, {options.timing} timing{delay}, seed {options.seed}"
 
 
@@ -270,6 +272,7 @@ def command(results: BenchResults) -> str:
         words.append("--http " + ",".join(f"{node}={at.url}" for node, at in options.remote.nodes.items()))
     else:
         words.append(f"--nodes {options.nodes} --timing {options.timing}")
+    words += [f"--instances {options.instances}"] if options.instances else []
     words += [f"--rounds {options.rounds}"] if options.rounds else []
     words += [f"--delay {options.delay_s * 1000:g}ms"] if options.delay_s else []
     return " ".join([*words, f"--seconds {options.seconds:g} --seed {options.seed}"])
@@ -282,6 +285,7 @@ def document(results: BenchResults) -> dict[str, Any]:
         "verdict": sentences(results),
         "setup": setup(results),
         "command": command(results),
+        "instances": results.options.instances,
         "started": datetime.fromtimestamp(results.started, UTC).isoformat(timespec="seconds"),
         "seconds": round(results.seconds, 1),
         "machine": results.machine,

@@ -247,6 +247,8 @@ def test_a_part_without_results_fails_the_run(bench, monkeypatch):
         (["election", "--http", "127.0.0.1:0"], "pass --allow-faults"),
         (["impact", "--http", "127.0.0.1:0"], "needs a cluster that bench starts"),
         (["--http", "127.0.0.1:0", "--nodes", "5"], "--nodes applies only to a cluster that bench starts"),
+        (["--http", "127.0.0.1:0", "--instances", "5"], "--instances applies only to a cluster that bench"),
+        (["--instances", "-1"], "not in the range"),
         (["--out", "/no/such/directory/report.html"], "cannot be written"),
         (["--out", f"{sys.executable}/report.html"], "cannot be written: Not a directory"),
         (["--out", "x" * 300], "cannot be written"),

@@ -29,6 +29,7 @@ HELP = """Measure election latency, replication latency, consistency under node 
 \b
   raftreg bench                            all four parts, under three minutes
   raftreg bench election --rounds 50
+  raftreg bench election --instances 5000
   raftreg bench replication --delay 20ms
   raftreg bench --http 10.0.0.1:8500,10.0.0.2:8500,10.0.0.3:8500
 
@@ -51,6 +52,13 @@ Exit codes: 0 success; 1 a consistency violation, or a part without results;
 @click.argument("part", type=click.Choice(PARTS), required=False)
 @click.option(
     "--nodes", type=click.Choice(list(map(str, NODE_COUNTS))), default="3", help="Cluster size.  [3]"
+)
+@click.option(
+    "--instances",
+    type=click.IntRange(min=0),
+    metavar="N",
+    default=0,
+    help="Register this many service instances before each part.  [0]",
 )
 @click.option("--rounds", type=click.IntRange(min=1), metavar="N", help="Elections per kind of fault.  [10]")
 @click.option(
@@ -125,6 +133,7 @@ def bench(**given: Any) -> None:
 
 def _options(given: dict[str, Any]) -> "BenchOptions":
     """Raises ConflictingOptions or ValueError if the options contradict each other."""
+    from raftreg.bench.catalog import instances_max
     from raftreg.bench.run import BenchOptions
 
     if given["http"] == "":
@@ -132,7 +141,7 @@ def _options(given: dict[str, Any]) -> "BenchOptions":
     remote = remote_target(given)
     parts: tuple[str, ...] = (given["part"],) if given["part"] else PARTS
     source = click.get_current_context().get_parameter_source
-    for name in ("nodes", "timing", "delay", "data") if remote else ():
+    for name in ("nodes", "instances", "timing", "delay", "data") if remote else ():
         if source(name) is not ParameterSource.DEFAULT:
             raise ConflictingOptions(
                 f"--{name} applies only to a cluster that bench starts: omit it, or omit --http"
@@ -152,8 +161,14 @@ def _options(given: dict[str, Any]) -> "BenchOptions":
     if given["delay"] > (maximum := DELAY_MAX_S[given["timing"]]):
         message = f"--delay can be at most {maximum * 1000:g}ms with --timing {given['timing']}"
         raise ConflictingOptions(message)
+    capacity = instances_max(int(given["nodes"]))
+    if given["instances"] > capacity:
+        raise ConflictingOptions(
+            f"--instances can be at most {capacity} here: more do not fit the storage quota of "
+            f"{given['nodes']} nodes that share this machine's memory"
+        )
     _check_writable(given["out"])
-    named = {name: given[name] for name in ("rounds", "seconds", "seed", "timing", "data")}
+    named = {name: given[name] for name in ("rounds", "seconds", "seed", "timing", "data", "instances")}
     token, tls = credentials(remote.nodes if remote else {})
     return BenchOptions(
         parts, int(given["nodes"]), delay_s=given["delay"], remote=remote, token=token, tls=tls, **named
