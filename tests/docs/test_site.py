@@ -95,3 +95,16 @@ def test_search_finds_a_section_without_another_host(site_url):
         page.get_by_role("combobox").fill("fencing token")
         expect(page.get_by_role("option", name="Locks and fencing")).to_be_visible(timeout=30_000)
     assert [] == foreign_urls
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+@pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed (Debian: apt-get install chromium)")
+def test_a_warning_has_a_background_and_is_not_paler_than_other_text(site_url):
+    with sync_playwright() as playwright, playwright.chromium.launch(executable_path=CHROMIUM) as browser:
+        page = browser.new_page()
+        page.goto(f"{site_url}docs/recovery.html")
+        text_color = page.locator("article > p").first.evaluate("element => getComputedStyle(element).color")
+        warning = page.locator("blockquote", has_text="Warning:").first
+        expect(warning).to_have_css("color", text_color)
+        expect(warning).not_to_have_css("background-color", "rgba(0, 0, 0, 0)")
