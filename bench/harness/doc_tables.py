@@ -111,16 +111,16 @@ PERFORMANCE_TABLES = {
     ),
 }
 README_TABLE = Table(
-    "Three nodes: median (range)",
+    "Three nodes",
     [
-        *_KEY_READS,
-        *_LOOKUPS,
-        *_KEY_WRITES,
-        *_REGISTRATIONS,
-        Row("Latency of one write, etcd over gRPC", _P50, _OVER_GRPC),
-        Row("Write outage after `kill -9` of the leader, peers tuned for it", _OUTAGE, _TUNED),
+        # The rates, without their rows of CPU time.
+        *(rate for rate, _ in (_KEY_READS, _LOOKUPS, _KEY_WRITES)),
+        Row("One write (etcd over gRPC)", _P50, _OVER_GRPC),
+        Row("Write outage after a leader kill (peers tuned)", _OUTAGE, _TUNED),
     ],
 )
+# The heads of the README's columns, with a place for each version.
+README_PEERS = {"consul": "Consul {}", "etcd": "etcd {}, JSON gateway"}
 
 
 def workloads() -> list[str]:
@@ -133,14 +133,16 @@ def _rounded(value: float) -> float:
     return float(f"{value:.2g}")
 
 
-def cell(values: Sequence[float], unit: str) -> str:
+def cell(values: Sequence[float], unit: str, *, with_range: bool = True) -> str:
     """Format the median of the rounds, and their range."""
     if not values:
         return "n/a"
     if unit == "ms" and median(values) >= 1000:
-        return cell([value / 1000 for value in values], "s")
+        return cell([value / 1000 for value in values], "s", with_range=with_range)
     low, middle, high = (number(_rounded(pick(values))) for pick in (min, median, max))
     text = middle if unit == RATE else f"{middle} {unit}"
+    if not with_range:
+        return text
     return f"{text} ({low} to {high})" if len(values) > 1 else f"{text} (one round)"
 
 
@@ -169,9 +171,12 @@ def verdict(results: Results, row: Row) -> str:
     return text if is_above or is_below else f"{text} (rounds overlap)"
 
 
-def _cells(results: Results, row: Row) -> list[str]:
+def _cells(results: Results, row: Row, *, with_range: bool = True) -> list[str]:
     unit = results.units()[row.key]
-    values = [cell(results.values(row.key, target), unit) for target in ("raftreg", *row.peers)]
+    values = [
+        cell(results.values(row.key, target), unit, with_range=with_range)
+        for target in ("raftreg", *row.peers)
+    ]
     return [row.title, *values, *([verdict(results, row)] if row.peers else [])]
 
 
@@ -184,10 +189,15 @@ def _is_measured(results: Results, row: Row) -> bool:
     return bool(results.values(row.key, "raftreg"))
 
 
+def _peer_versions(results: Results, layout: Table) -> dict[str, str]:
+    """Return the version of each peer that has a result in the table."""
+    targets = {target for row in layout.rows for target in row.peers if results.values(row.key, target)}
+    return {_product(target): results.machine[target.removesuffix("-grpc")] for target in sorted(targets)}
+
+
 def _block(results: Results, layout: Table) -> str:
     """Format a table with its caption, and with what is missing from it and why."""
-    targets = {target for row in layout.rows for target in row.peers if results.values(row.key, target)}
-    versions = {_product(target): results.machine[target.removesuffix("-grpc")] for target in sorted(targets)}
+    versions = _peer_versions(results, layout)
     rounds = len(results.values(layout.rows[0].key, "raftreg"))
     method = f"{rounds} rounds; fsync on {results.machine['disk']}"
     notes = [
@@ -222,14 +232,17 @@ def update_docs(results: Results, root: Path, workload: str) -> None:
 
 
 def _update_readme(results: Results, page: Path) -> None:
-    # The first two lines are the head of the table.
-    lines = read_block(page, "summary").splitlines()[2:]
-    if len(lines) != len(README_TABLE.rows):
+    lines = read_block(page, "summary").splitlines()
+    head, _separator, *old_rows = (line.strip("| ").split(" | ") for line in lines)
+    if len(old_rows) != len(README_TABLE.rows):
         raise LookupError(
             f"the table in {page} needs {len(README_TABLE.rows)} rows, one for each of README_TABLE"
         )
+    for peer, version in _peer_versions(results, README_TABLE).items():
+        column = _head(README_TABLE).index(PRODUCTS[peer])
+        head[column] = README_PEERS[peer].format(version)
     rows = [
-        _cells(results, row) if _is_measured(results, row) else line.strip("| ").split(" | ")
-        for row, line in zip(README_TABLE.rows, lines, strict=True)
+        _cells(results, row, with_range=False) if _is_measured(results, row) else old_row
+        for row, old_row in zip(README_TABLE.rows, old_rows, strict=True)
     ]
-    write_block(page, "summary", table(_head(README_TABLE), rows, align=False))
+    write_block(page, "summary", table(head, rows, align=False))

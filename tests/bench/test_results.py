@@ -145,16 +145,30 @@ def test_a_workload_updates_only_its_own_rows_and_tables(clone):
     doc_tables.update_docs(found, clone, "failover")
 
     before, after = (read_block(root / "README.md", "summary").splitlines() for root in (ROOT, clone))
+    assert "| raftreg | Consul 9.9 | etcd 9.9, JSON gateway |" in after[0]
     assert before[1:-1] == after[1:-1]
-    assert after[-1].endswith(
-        "| 60 ms (40 to 80) | 3 s (2 to 4) | 150 ms (100 to 200) | better: 0.4 times etcd's |"
-    )
+    assert after[-1].endswith("| 60 ms | 3 s | 150 ms | better: 0.4 times etcd's |")
     old_page, new_page = (root / "docs/performance.md" for root in (ROOT, clone))
     block = read_block(new_page, "failover")
     assert "Consul 9.9, etcd 9.9; 2 rounds" in block
     assert "- Not measured: failover on consul: it did not start" in block
     restored = new_page.read_text("utf-8").replace(block, read_block(old_page, "failover"))
     assert old_page.read_text("utf-8") == restored
+
+
+def test_a_whole_headline_run_rewrites_every_table(clone):
+    targets = dict.fromkeys(("consul", "consul-fast", "etcd", "etcd-fast", "etcd-grpc"), 2.0) | {
+        "raftreg": 0.2
+    }
+    so_far = Results()
+    for workload in doc_tables.workloads():
+        found = measured(workload, targets)
+        so_far.machine = found.machine
+        so_far.measurements += found.measurements
+        doc_tables.update_docs(so_far, clone, workload)
+    assert len(doc_tables.README_TABLE.rows) == read_block(clone / "README.md", "summary").count("| 0.3 ")
+    for name, layout in doc_tables.PERFORMANCE_TABLES.items():
+        assert len(layout.rows) == read_block(clone / "docs/performance.md", name).count("(0.2 to 0.4)")
 
 
 def test_a_table_without_results_of_raftreg_is_not_written(clone):

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import runpy
 import signal
 import subprocess
 import sys
@@ -11,11 +12,12 @@ from collections import Counter
 import pytest
 from click.testing import CliRunner
 
-from raftreg.bench import consistency, election, impact, machine, replication, run
+from raftreg.bench import consistency, election, impact, machine, replication, run, summary
 from raftreg.bench.load import NotMeasured
 from raftreg.cli.root import raftreg
 from raftreg.formats.addresses import Address
 from raftreg.verify.options import CannotVerify, VerifyOptions
+from tests.docs.pages import ROOT
 from tests.verify.server import Cluster
 from tests.verify.test_command import left_behind
 
@@ -59,6 +61,17 @@ def test_a_run_measures_all_parts_and_leaves_only_its_report(tmp_path):
     assert all(text in html for text in ("can be shorter", "can be lower than Commit", "150 ms at each rate"))
     assert "<td>rolling restart</td>" in html
     assert not any(text in html for text in ("<script", "<link", "src=", "url("))
+    assert_the_readme_can_be_generated(html, found)
+
+
+def assert_the_readme_can_be_generated(html, results):
+    script = runpy.run_path(str(ROOT / "docs/update_benchmarks.py"))
+    old = (ROOT / "README.md").read_text("utf-8")
+    new = script["with_results"](old, script["raw_data"](html))
+    outage = summary.ms(results["election"]["partition"]["outage"]["p50"])
+    assert f"partition of the leader | {outage} ms (median)" in new
+    assert results["verdict"]["consistency"] in new
+    assert old.count("\n") == new.count("\n")
 
 
 def test_ctrl_c_removes_the_nodes_and_keeps_the_results_so_far(tmp_path):

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import shutil
 import signal
 import socket
@@ -27,6 +28,7 @@ _BLOCK = re.compile(
 _PORTS = re.compile(r"\b(8500|8501|8502|8300|8600|5000|5001|5002|5003|9001|9901|50051)\b")
 _IGNORED = shutil.ignore_patterns(".*", "__pycache__", "data", "bench-results", "build", "*.egg-info")
 _PATIENCE_S = 20.0
+_COMMAND_TIMEOUT_S = 300.0
 _SYSTEM = "/usr/local/bin:/usr/bin:/bin:/usr/sbin"
 
 
@@ -123,15 +125,28 @@ class Reader:
             code = re.sub(r"^.*\bdig @.*\n", "", code, flags=re.MULTILINE)
         code = code.replace("10.0.0.", "127.0.0.").replace("/var/lib/", f"{self.home}/var-")
         return re.sub(
-            r"(cluster/up\.sh.*?)(?: --base-port \d+)?$", rf"\1 --base-port {free_base()}", code, flags=re.M
+            r"(cluster/up\.sh.*?)(?: --base-port \d+)?$",
+            rf"\1 --base-port {_cluster_base()}",
+            code,
+            flags=re.M,
         )
 
     def _start_cluster(self, code: str) -> None:
-        """Start cluster/up.sh, and give later commands its addresses, which a reader exports in each terminal."""
-        # Other pages take their ports from 21500 up, and may run at the same time.
-        base = free_base(27500)
+        """Start cluster/up.sh, wait until it is ready, and give later commands its addresses."""
+        base = _cluster_base()
+        self._ports |= {str(8500 + node): str(base + node) for node in range(3)}
+        self._ports["8600"] = str(base + 200)
+        # A reader exports this in each terminal.
         self._environment["RAFTREG_HTTP_ADDR"] = ",".join(f"127.0.0.1:{base + node}" for node in range(3))
-        self._start(f"{code.strip()} --base-port {base}")
+        log = self.home.parent / "up.log"
+        log.write_text("", "utf-8")
+        self._start(f"{code.strip()} --base-port {base} >>{shlex.quote(str(log))}")
+        script = self._running[-1]
+        deadline = time.monotonic() + _COMMAND_TIMEOUT_S
+        while "what to try next" not in (output := log.read_text("utf-8")):
+            assert script.poll() is None, f"cluster/up.sh has exited:\n{output}"
+            assert time.monotonic() < deadline, f"cluster/up.sh is not ready:\n{output}"
+            time.sleep(0.1)
 
     def _start(self, code: str) -> None:
         """`exec`, so that the signal at the end reaches the program itself. `env` accepts variables before it."""
@@ -154,7 +169,7 @@ class Reader:
                 stdin=subprocess.DEVNULL,
                 capture_output=True,
                 text=True,
-                timeout=300,
+                timeout=_COMMAND_TIMEOUT_S,
                 check=False,
             )
             fits = expected is None or _matches(expected, done.stdout)
@@ -168,9 +183,9 @@ class Reader:
 
 
 def _commands(code: str) -> Iterator[tuple[str, str]]:
-    """Each command of a console with what it prints."""
+    """Each command of a console with what it prints. A backslash continues a command on the next line."""
     for part in re.split(r"^\$ ", code, flags=re.MULTILINE)[1:]:
-        command, _, output = part.partition("\n")
+        command, output = re.split(r"(?<!\\)\n", part, maxsplit=1)
         yield command, output.strip()
 
 
@@ -181,7 +196,18 @@ def _matches(expected: str, output: str) -> bool:
     return re.fullmatch(pattern, output.strip(), re.DOTALL) is not None
 
 
-def free_base(first: int = 21500) -> int:
+def _cluster_base() -> int:
+    """The base port for cluster/up.sh, in a range that only this pytest worker uses.
+
+    The script binds its ports long after they are chosen, so a test that runs in parallel would also find them free.
+    """
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    # A cluster needs five ports at its base, and at 100 and 200 above it. So 20 workers fit in each block of 300.
+    block, place = divmod(worker, 20)
+    return free_base(10100 + 300 * block + 5 * place)
+
+
+def free_base(first: int) -> int:
     """A port that is free, with the 300 above it likely to be."""
     for base in range(first, 30000, 300):
         with socket.socket() as listener:
