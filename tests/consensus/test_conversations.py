@@ -83,6 +83,11 @@ class Conversation:
                 f"durable={member.log.durable} log=[{log}]"
             )
 
+    def voters(self):
+        """Show the voters of the latest configuration in each member's log."""
+        for name in sorted(self._net.engines):
+            self._output.append(f"{name} voters=[{' '.join(sorted(self._net.voters(name)))}]")
+
     # -- the network --
     def deliver(self, rounds="1"):
         """Deliver the messages in flight, so many times. Each connection keeps its order."""
