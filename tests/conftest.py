@@ -4,6 +4,7 @@ import asyncio
 import inspect
 import os
 import signal
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -89,11 +90,17 @@ def pytest_configure(config: pytest.Config) -> None:
         config.addinivalue_line("markers", marker)
 
 
+@cache
+def _directory_of(path: Path) -> str:
+    """The directory below tests/. Links are resolved, because tests/clients is one to tests/interop."""
+    return path.resolve().relative_to(Path(__file__).resolve().parent).parts[0]
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Add the implied markers, before `-m` selects by them. Property tests are slow."""
     for item in items:
-        implied = set(DIRECTORY_MARKERS.get(item.path.relative_to(Path(__file__).parent).parts[0], ()))
+        implied = set(DIRECTORY_MARKERS.get(_directory_of(item.path), ()))
         if is_hypothesis_test(getattr(item, "function", None)):
             implied.add("slow")
         if item.get_closest_marker("quick"):

@@ -43,3 +43,10 @@ def test_slow_clients_are_optional_and_missing_ones_are_named_last(tmp_path, opt
     skipped, last = done.stdout.splitlines()[-2:]
     assert last.startswith(totals)
     assert "broken could not be installed: see .clients/broken.log; absent is not installed" in skipped
+
+
+def test_the_previous_path_of_this_directory_has_the_same_markers():
+    path = "tests/clients/test_selection.py"
+    command = [sys.executable, "-m", "pytest", "-q", "--collect-only", "-m", "slow and real_time", path]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert 1 == done.stdout.count("::test_the_previous_path"), done.stdout
