@@ -252,14 +252,18 @@ def _fuzz(cluster: Cluster, requests: ExtremeRequests, seed: int, seconds: float
         one.result()
 
 
-def run(folder: Path, seed: int, seconds: float, timing: str = "") -> Report:
-    """Fuzz a new cluster in `folder`, then kill and restart all of its nodes."""
+def run(folder: Path, seed: int, seconds: float, timing: str = "", module: str = "") -> Report:
+    """Fuzz a new cluster in `folder`, then kill and restart all of its nodes.
+
+    The nodes run `module` if it is given, which must start the event loop probe.
+    """
     report = Report()
     raise_open_files()
     settings = {"acl": "deny"} | ({"timing": timing} if timing else {})
     with probed(folder, settings) as cluster, socket.socket() as reserved:
         reserved.bind(("127.0.0.1", 0))  # for health checks; it refuses every connection
         for node in cluster.nodes.values():
+            node.module = module or node.module
             for flag, port in zip(("--dns", "--xds", "--nacos"), free_ports(3), strict=True):
                 node.arguments += [flag, f"127.0.0.1:{port}"]
         _start(cluster)

@@ -15,8 +15,8 @@ from raftreg.nacos.http_api import create_protocol
 
 
 def test_extreme_requests_do_not_harm_a_cluster(tmp_path: Path) -> None:
-    """The timing is wan, so that a busy test machine causes no election."""
-    report = run(tmp_path, seed=1, seconds=6.0, timing="wan")
+    """Here an election means that a leader was silent for seconds. The full run uses the real election timeouts."""
+    report = run(tmp_path, seed=1, seconds=6.0, module="tests.bench.patient_node")
     assert [] == report.problems
     assert {200, 403} <= set(report.statuses)
     assert report.clients.total() > 3

@@ -1,8 +1,8 @@
 """Overload: too many connections, slow clients and unthrottled writers."""
 
 import asyncio
+import signal
 import socket
-import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -97,10 +97,10 @@ def test_idle_and_slow_clients_do_not_block_others(cluster: Cluster) -> None:
 
 
 async def write_without_end(
-    session: aiohttp.ClientSession, node: Node, until: float, seen: Counter[str]
+    session: aiohttp.ClientSession, node: Node, stop: asyncio.Event, seen: Counter[str]
 ) -> None:
     """Write large values continuously, ignoring the responses."""
-    while time.monotonic() < until:
+    while not stop.is_set():
         try:
             async with session.put(f"http://127.0.0.1:{node.http}/v1/kv/flood", data=VALUE) as answer:
                 await answer.read()
@@ -109,6 +109,17 @@ async def write_without_end(
                     seen["with Retry-After"] += "Retry-After" in answer.headers
         except aiohttp.ClientError as error:
             seen[type(error).__name__] += 1
+
+
+def block_commits_until_503(cluster: Cluster, node: Node, seen: Counter[str]) -> None:
+    """Pause the other nodes, so that writes pile up at this one even if it could keep up with the writers."""
+    others = [other for other in cluster.running() if other is not node]
+    rejected = seen["503"]
+    with ExitStack() as stack:
+        for other in others:
+            other.signal(signal.SIGSTOP)
+            stack.callback(other.signal, signal.SIGCONT)
+        wait_until("a write gets 503", lambda: seen["503"] > rejected, 60.0)
 
 
 @pytest.mark.parametrize("quorum", [True, False])
@@ -120,8 +131,9 @@ def test_overload_returns_503_with_retry_after_and_bounded_memory(
     stopped_cluster.start()
     node = stopped_cluster.leader()
     if not quorum:
-        for other in stopped_cluster.followers():
-            other.kill()
+        for other in stopped_cluster.running():
+            if other is not node:
+                other.kill()
     seen: Counter[str] = Counter()
     peaks = dict.fromkeys((running.name for running in stopped_cluster.running()), 0.0)
 
@@ -132,11 +144,17 @@ def test_overload_returns_503_with_retry_after_and_bounded_memory(
             await asyncio.sleep(0.05)
 
     async def flood() -> None:
-        until = time.monotonic() + FLOOD_S
+        stop = asyncio.Event()
         async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0)) as session:
             watching = asyncio.ensure_future(watch())
-            await asyncio.gather(*(write_without_end(session, node, until, seen) for _ in range(WRITERS)))
-            watching.cancel()
+            writing = asyncio.gather(*(write_without_end(session, node, stop, seen) for _ in range(WRITERS)))
+            try:
+                await asyncio.sleep(FLOOD_S)
+                await asyncio.to_thread(block_commits_until_503, stopped_cluster, node, seen)
+            finally:
+                stop.set()
+                await writing
+                watching.cancel()
 
     asyncio.run(flood())
     shown = {name: round(peak) for name, peak in peaks.items()}

@@ -20,6 +20,7 @@ from functools import partial
 
 import aiohttp
 
+from raftreg.registry.member_advice import NOT_CAUGHT_UP
 from tests.e2e.cluster import Cluster, Node, Reply, wait_until
 from tests.failures import safety_check
 
@@ -39,7 +40,8 @@ class Witness:
     Attributes:
         ports: Those of the current members.
         writers: The number of registers; by default one per port.
-        is_strict: Clients fail over only if a connection breaks. An error status or a timeout is a violation.
+        is_strict: Clients fail over only if a connection breaks. An error status or a timeout is a violation,
+            except that a node may reject stale reads between its restart and `returns`.
         is_open_loop: A write starts every few milliseconds, and all requests go to the members in turn. A broken
             connection is a violation unless the scenario has announced it with `ends` or `leaves`.
     """
@@ -155,7 +157,10 @@ class Witness:
                 reply = Reply(response.status, response.headers, await response.read())
             if reply.status == 200 or (method, reply.status) == ("GET", 404):
                 return reply
-            kind, text, is_excused = str(reply.status), reply.text.strip(), False
+            kind, text = str(reply.status), reply.text.strip()
+            # A restarted node waits only briefly to catch up, then rejects a stale read instead of serving old data.
+            was_starting = began <= self._ended.get(port, float("-inf"))
+            is_excused = was_starting and target.endswith("&stale") and NOT_CAUGHT_UP in text
         except (aiohttp.ClientError, TimeoutError) as error:
             kind, text = type(error).__name__, str(error)
             was_down = self._ended.get(port, float("-inf")) >= began - EXCUSED_S or port not in self.ports

@@ -16,7 +16,7 @@ from raftreg.registry import Replica
 from raftreg.server import systemd
 from raftreg.state import State
 from tests.dev_node import DevNode
-from tests.e2e.cluster import Cluster
+from tests.e2e.cluster import Cluster, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -76,11 +76,17 @@ def test_a_member_is_ready_when_it_has_caught_up(tmp_path: Path) -> None:
         for name in ("n1", "n2", "n3"):
             cluster[name].kill()
         node.environ["NOTIFY_SOCKET"] = second.address
+        # Otherwise n2 would have to be up before n1 gives up waiting, which the next test covers.
+        node.module = "tests.server.waiting_node"
         node.start()
-        # Each message takes 2 s, and n2 must be up before n1 gives up waiting after `LONELY_S`.
-        heard = [line for _ in range(2) for line in second.heard()]
-        assert "READY=1" not in heard
-        assert any(line.startswith("STATUS=There is no leader") for line in heard)
+
+        def reports_no_leader() -> bool:
+            lines = second.heard()
+            assert "READY=1" not in lines
+            return any(line.startswith("STATUS=There is no leader") for line in lines)
+
+        wait_until("n1 reports that there is no leader", reports_no_leader)
+        assert "READY=1" not in second.heard()
         cluster["n2"].start()
         assert any(line.startswith(("STATUS=follows ", "STATUS=leads ")) for line in second.hear("READY=1"))
 
