@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from hashlib import sha256
 from typing import Any
 
@@ -65,7 +66,7 @@ class Locker:
         if not host.up or host.registry is None:
             return None
         future: asyncio.Future[object] = self.loop.create_future()
-        self.loop.soon(host.life, self._send, host.registry, command, future)
+        self.loop.soon(host.process, self._send, host.registry, command, future)
         self.loop.after(CALL_TIMEOUT_S, _settle, future, None)
         return await future
 
@@ -152,7 +153,7 @@ class SimulatedClient:
             return
         work = self.chance.choices(self._kinds, self._weights)[0]
         self._call += 1
-        self.loop.soon(host.life, self._begin, work, host, host.registry, self._call)
+        self.loop.soon(host.process, self._begin, work, host, host.registry, self._call)
         self.loop.after(CALL_TIMEOUT_S, self._give_up, self._call)
 
     def _begin(self, work: Any, host: SimulatedHost, registry: Registry, call: int) -> None:
@@ -197,30 +198,38 @@ class SimulatedClient:
     ) -> Any:
         """Write, and record the outcome in the history. Return the result, or None on an error."""
         cluster = self.cluster
-        number = self.number
-        invoked = self.loop.now
-        slot = cluster.open_call(Operation(number, kind, key, argument, None, invoked, None, None))
+        call = Operation(
+            client=self.number,
+            kind=kind,
+            key=key,
+            argument=argument,
+            result=None,
+            invoked_s=self.loop.now,
+            returned_s=None,
+            ok=None,
+        )
+        slot = cluster.open_call(call)
         try:
-            read_result = await in_time(cluster, registry, registry.write(command), TIMEOUT_S)
+            written = await in_time(cluster, registry, registry.write(command), TIMEOUT_S)
         except NotApplied:
-            cluster.close_call(
-                slot, Operation(number, kind, key, argument, None, invoked, self.loop.now, False)
-            )
+            cluster.close_call(slot, replace(call, returned_s=self.loop.now, ok=False))
             return None
         except (OutcomeUnknown, Refused):
+            # The call stays open, so the checker allows it to take effect at any later time, or never.
             return None
-        result: object = read_result.index
+        result: object = written.index
         if kind == "cas":
-            result = (bool(read_result.value), read_result.index if read_result.value else None)
+            result = (True, written.index) if written.value else (False, None)
         cluster.acknowledged += 1
-        self._acked_index = max(self._acked_index, read_result.index)
+        self._acked_index = max(self._acked_index, written.index)
         if cluster.trapped == host.name:
+            # A fault has waited for this moment: the write must survive a crash just after its acknowledgement.
             cluster.trapped = None
             self.loop.after(self.chance.random() * 0.0006, host.crash)
             self.loop.after(0.6, host.start)
-        cluster.checks.acked_index = max(cluster.checks.acked_index, read_result.index)
-        cluster.close_call(slot, Operation(number, kind, key, argument, result, invoked, self.loop.now, True))
-        return read_result
+        cluster.checks.acked_index = max(cluster.checks.acked_index, written.index)
+        cluster.close_call(slot, replace(call, result=result, returned_s=self.loop.now, ok=True))
+        return written
 
     def _value(self) -> bytes:
         self._count += 1
@@ -316,7 +325,7 @@ class SimulatedClient:
         number = self.number
         invoked = self.loop.now
         needed = cluster.checks.acked_index
-        process = host.life
+        process = host.process
         least = self._acked_index if mode == "stale" and self.chance.random() < 0.5 else 0
         try:
             options = ReadOptions(mode=mode, min_index=least)  # type: ignore[arg-type]  # one of three
@@ -358,7 +367,7 @@ class Watcher:
         host = cluster.hosts[self.chance.choice(cluster.doors)]
         self._next()
         if host.up and host.registry is not None:
-            self.loop.soon(host.life, self._begin, host, host.registry)
+            self.loop.soon(host.process, self._begin, host, host.registry)
 
     def _begin(self, host: SimulatedHost, registry: Registry) -> None:
         work = self._watch if self.chance.random() < 0.7 else self._watch_prefix
@@ -367,7 +376,7 @@ class Watcher:
     async def _watch(self, host: SimulatedHost, registry: Registry) -> None:
         """Make stale blocking queries, which must return as soon as the local value changes."""
         key = self.chance.choice(WATCHED_KEYS)
-        process = f"{host.name}/{host.life.number}"
+        process = f"{host.name}/{host.process.number}"
         first = registry.local(KVGet(key))
         if first.value is None or not registry.standing.has_caught_up:
             return

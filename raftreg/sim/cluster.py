@@ -50,7 +50,7 @@ class Cluster(HostGroup):
         for number in range(count):
             if host.up and host.registry is not None:
                 self.loop.soon(
-                    host.life, self.clients[number % len(self.clients)].write_now, host, host.registry
+                    host.process, self.clients[number % len(self.clients)].write_now, host, host.registry
                 )
 
     def elected(self, name: str) -> None:
@@ -81,6 +81,6 @@ class Cluster(HostGroup):
         client = self.clients[0]
         if host.up and host.registry is not None and self.busy and client.probing < PROBES_MAX:
             if mode is None:
-                self.loop.soon(host.life, client.overwrite_now, host, host.registry)
+                self.loop.soon(host.process, client.overwrite_now, host, host.registry)
             else:
-                self.loop.soon(host.life, client.read_now, host.registry, mode)
+                self.loop.soon(host.process, client.read_now, host.registry, mode)

@@ -50,7 +50,7 @@ class ConfigurationClient:
         self._schedule()
         host = self.cluster.hosts[self.chance.choice(self.cluster.doors)]
         if host.up and host.registry is not None:
-            self.loop.soon(host.life, self._begin, host, host.registry)
+            self.loop.soon(host.process, self._begin, host, host.registry)
 
     def _begin(self, host: SimulatedHost, registry: Registry) -> None:
         if self._registries.get(host.name) is not registry:

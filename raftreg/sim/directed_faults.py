@@ -67,8 +67,8 @@ class DirectedFaultInjector(FaultInjector):
         wait = rng.uniform(0.02, 0.25)
         self._cut_paths([way for a in both for b in rest for way in ((a, b), (b, a))], wait)
         for each in slow:
-            self.cluster.hosts[each].pace.slow_until = self.loop.now + wait
-            self.cluster.hosts[each].pace.slow_s = 3.0
+            self.cluster.hosts[each].disk_latency.slow_until = self.loop.now + wait
+            self.cluster.hosts[each].disk_latency.slow_s = 3.0
         for step in range(4):
             self.loop.after(wait * step / 5, self.cluster.write_at, leader, 2)
         for each in both:
@@ -91,9 +91,9 @@ class DirectedFaultInjector(FaultInjector):
         if old is None:
             return
         for other in self._others(old):
-            pace = self.cluster.hosts[other].pace
-            pace.slow_until = self.loop.now + 1.5
-            pace.slow_s = 1.0
+            latency = self.cluster.hosts[other].disk_latency
+            latency.slow_until = self.loop.now + 1.5
+            latency.slow_s = 1.0
         ways = [way for other in self._others(old) for way in ((old, other), (other, old))]
         for way in ways:
             self.network.cut(*way)
@@ -105,7 +105,7 @@ class DirectedFaultInjector(FaultInjector):
                 return
             self._isolate(SimulatedFault(fault.at_s, "isolate", 0, 1.0, 0), leader, rng)
             for other in self._others(leader):
-                self.cluster.hosts[other].pace.slow_until = 0.0
+                self.cluster.hosts[other].disk_latency.slow_until = 0.0
                 if other != old:
                     self._lose_power(other, 0.05)
 
@@ -247,7 +247,7 @@ class DirectedFaultInjector(FaultInjector):
         runner = host.node.runner if host.up and host.node is not None else None
         if runner is None or self._healed:
             return False
-        self.loop.soon(host.life, runner.raft.election.transfer_leadership)
+        self.loop.soon(host.process, runner.raft.election.transfer_leadership)
         return True
 
     def _isolate_unless_healed(self, fault: SimulatedFault, name: str, rng: Stream) -> None:

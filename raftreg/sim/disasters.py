@@ -186,7 +186,7 @@ def _prepare(script: Script, rng: Stream) -> None:
     _write_keys(script, "n1", "early", rng.randint(0, 25))
     leader = script.cluster.hosts["n1"]
     assert leader.registry is not None
-    script.loop.soon(leader.life, script.loop.spawn, leader.registry.write(LevelRaise(LEVEL_MAX)))
+    script.loop.soon(leader.process, script.loop.spawn, leader.registry.write(LevelRaise(LEVEL_MAX)))
     _write_keys(script, "n1", "shared", rng.randint(1, 25))
     script.run(rng.uniform(0.1, 1.0))
 

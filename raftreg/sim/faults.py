@@ -256,16 +256,16 @@ class FaultInjector:
 
     # -- disks and clocks --
     def _slow_down(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
-        pace = self.cluster.hosts[name].pace
-        pace.slow_until = self.loop.now + fault.lasts_s * 2
-        pace.slow_s = rng.choice((0.05, 0.5, 3.0))
-        pace.hangs = False
+        latency = self.cluster.hosts[name].disk_latency
+        latency.slow_until = self.loop.now + fault.lasts_s * 2
+        latency.slow_s = rng.choice((0.05, 0.5, 3.0))
+        latency.hangs = False
 
     def _hang(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Block disk I/O until the fault ends."""
-        pace = self.cluster.hosts[name].pace
-        pace.slow_until = self.loop.now + fault.lasts_s
-        pace.hangs = True
+        latency = self.cluster.hosts[name].disk_latency
+        latency.slow_until = self.loop.now + fault.lasts_s
+        latency.hangs = True
 
     def _io_error(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         self.cluster.hosts[name].disk.failing = True

@@ -106,7 +106,7 @@ class Fleet:
         self.loop.at(now + _TICK_S, self.loop.world, self._tick)
         self._ticks += 1
         for name, host in cluster.hosts.items():
-            runs = host.registry is not None and host.life.paused_until <= now
+            runs = host.registry is not None and host.process.paused_until <= now
             links = [
                 cluster.network.calm_since(name, other) <= now for other in cluster.names if other != name
             ]
@@ -117,7 +117,7 @@ class Fleet:
             elif now - self._fully_connected_at[name] > _GRACE_S * _DRIFT:
                 self._lost.add(name)
             if runs:
-                self.loop.soon(host.life, self._tick_host, host, host.registry)
+                self.loop.soon(host.process, self._tick_host, host, host.registry)
         self._check_reaction()
 
     def _tick_host(self, host: SimulatedHost, registry: Registry) -> None:
@@ -205,7 +205,7 @@ class Fleet:
         """A paused process cannot warn anyone, and a holder that still has contact sees the loss itself."""
         assumes_lock = host.registry is not None and self._lock_holders.get(host.name) is host.registry
         is_cut_off = host.name not in self.cluster.network.within_reach(leader.name, 1.0)
-        if assumes_lock and is_cut_off and host.life.paused_until < self.loop.now - _GRACE_S:
+        if assumes_lock and is_cut_off and host.process.paused_until < self.loop.now - _GRACE_S:
             self.cluster.checks.violated("warned holder", f"the holder at {host.name} lost its lock unawares")
 
     def _check_spread(self, state: State, counts: Counter[str], lost: str) -> None:

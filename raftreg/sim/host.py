@@ -41,12 +41,13 @@ class SimulatedHost:
         rng = cluster.chance.stream("host", name)
         drift = cluster.profile.drift
         self.clock = HostClock(cluster.loop, rng, 1.0 + rng.uniform(-drift, drift))
-        self.pace = DiskLatency(cluster.chance.stream("pace", name), cluster.profile.slow_syncs)
-        self._disks = 0
+        self.disk_latency = DiskLatency(cluster.chance.stream("pace", name), cluster.profile.slow_syncs)
+        self._disks = 0  # how many disks this host has had
         self.media = self._new_media()
-        self.shelf: list[Media] = []
-        self.life = SimProcess(name, 0, self.clock.monotonic)
-        self.life.alive = False
+        self.removed_disks: list[Media] = []  # A fault may put one of them back.
+        # The running process, or else the last one. Number 0 stands in until the first start.
+        self.process = SimProcess(name, 0, self.clock.monotonic)
+        self.process.alive = False
         self.node: RaftNode | None = None
         self.registry: Registry | None = None
         self.wires: SimTransport | None = None
@@ -54,6 +55,11 @@ class SimulatedHost:
         self.troubled_at = 0.0  # when its process last started or exited
         # Runs in each process of this host, once its node has started.
         self.after_start: Callable[[SimulatedHost, Registry], Awaitable[None]] | None = None
+
+    # The names of these attributes in earlier releases.
+    life = property(lambda self: self.process)
+    pace = property(lambda self: self.disk_latency)
+    shelf = property(lambda self: self.removed_disks)
 
     def _new_media(self) -> Media:
         rng = self.cluster.chance.stream("disk", self.name, self._disks)
@@ -72,7 +78,7 @@ class SimulatedHost:
 
     @property
     def up(self) -> bool:
-        return self.life.alive
+        return self.process.alive
 
     @property
     def journal(self) -> RaftLog | None:
@@ -82,11 +88,11 @@ class SimulatedHost:
 
     def calm_since(self) -> float:
         """Return the time since which the host has been fault-free. It is in the future during a fault."""
-        if not self.life.alive or self.stopping or self.disk.full or self.disk.failing:
+        if not self.process.alive or self.stopping or self.disk.full or self.disk.failing:
             return float("inf")
         if self.cluster.wiped == self.name:
             return float("inf")  # A wiped host is no longer a member.
-        return max(self.troubled_at, self.life.paused_until, self.pace.ends_at)
+        return max(self.troubled_at, self.process.paused_until, self.disk_latency.ends_at)
 
     def make_room(self) -> None:
         """End the disk-full fault."""
@@ -103,26 +109,26 @@ class SimulatedHost:
 
     def start(self) -> None:
         """Start a process, unless one runs."""
-        if self.life.alive:
+        if self.process.alive:
             return
         cluster = self.cluster
         loop = self.cluster.loop
-        self.life = SimProcess(self.name, self.life.number + 1, self.clock.monotonic)
+        self.process = SimProcess(self.name, self.process.number + 1, self.clock.monotonic)
         self.stopping = False
         self.troubled_at = loop.now
         if "old-copy" in cluster.profile.faults and not self.media.copied:
             self.media.keep_copy()
-        cluster.log(self.name, f"starts (life {self.life.number})")
-        loop.soon(self.life, self._start)
+        cluster.log(self.name, f"starts (life {self.process.number})")
+        loop.soon(self.process, self._start)
 
     def _start(self) -> None:
         cluster = self.cluster
         profile = self.cluster.profile
         settings = self._settings()
-        process = self.life
+        process = self.process
         environment = Environment(
             self.disk,
-            lambda _: SimWriter(cluster.loop, self.disk, self.pace),
+            lambda _: SimWriter(cluster.loop, self.disk, self.disk_latency),
             lambda delegate, clock, name, *_: self._wire(
                 SimTransport(cluster.network, process, delegate, clock, name)
             ),
@@ -178,7 +184,7 @@ class SimulatedHost:
             self.cluster.introduce(self, node.status().id)
             self._check_durability()
         except (StartRefused, SyncFailed) as error:
-            self._on_fatal_error(self.life, error)
+            self._on_fatal_error(self.process, error)
             return
         if self.after_start is not None and self.registry is not None:
             await self.after_start(self, self.registry)
@@ -213,7 +219,7 @@ class SimulatedHost:
             self.cluster.loop.fail(error)
             return
         broken = isinstance(error, SyncFailed) or self.disk.failing
-        rng = self.cluster.chance.stream("broken", self.name, self.life.number)
+        rng = self.cluster.chance.stream("broken", self.name, self.process.number)
         self.crash(power=broken and rng.random() < 0.5)
         if outdated:
             self.wipe()  # As an operator would, replace the rejected disk copy.
@@ -229,13 +235,13 @@ class SimulatedHost:
 
     def crash(self, *, power: bool = False) -> None:
         """Kill the process, or with `power` cut the host's power."""
-        if not self.life.alive:
+        if not self.process.alive:
             return
         self.cluster.log(self.name, "loses power" if power else "is killed")
         self.media.journal = self.journal
         self.media.acted += self.acts
         self.troubled_at = self.cluster.loop.now
-        self.life.alive = False
+        self.process.alive = False
         self.disk.crash(power)
         if self.wires is not None:
             self.wires.stopping = True
@@ -244,9 +250,9 @@ class SimulatedHost:
 
     def stop_orderly(self) -> None:
         """Stop the process as SIGTERM does, then start another."""
-        if self.life.alive and self.node is not None:
+        if self.process.alive and self.node is not None:
             self.cluster.log(self.name, "is stopped")
-            self.cluster.loop.soon(self.life, self._begin_stop)
+            self.cluster.loop.soon(self.process, self._begin_stop)
 
     def _begin_stop(self) -> None:
         self.cluster.loop.spawn(self._stop())
@@ -273,18 +279,18 @@ class SimulatedHost:
         self.put_in(self._new_media())
 
     def put_in(self, media: Media) -> None:
-        """Replace the disk, and keep the old one in `shelf`. The process must be down."""
-        self.shelf.append(self.media)
+        """Replace the disk, and keep the old one in `removed_disks`. The process must be down."""
+        self.removed_disks.append(self.media)
         self.media = media
 
     def pause(self, seconds: float, *, suspended: bool) -> None:
         """Pause the process. With `suspended` the whole machine sleeps, which stops its monotonic clock."""
         now = self.cluster.loop.now
-        if self.life.alive and self.life.paused_until <= now:
+        if self.process.alive and self.process.paused_until <= now:
             self.cluster.log(
                 self.name, f"{'is suspended' if suspended else 'stands still'} for {seconds:.3f} s"
             )
-            self.life.paused_until = now + seconds
+            self.process.paused_until = now + seconds
             if suspended:
                 self.clock.suspended_s += seconds
 

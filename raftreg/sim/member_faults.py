@@ -48,10 +48,10 @@ class MemberFaultInjector(DirectedFaultInjector):
         done = self.cluster.operator.act(rng)
         if done is not None:
             delay = rng.uniform(0.0, 0.006)
-            self.loop.after(delay, self._kill_process, done.leader, done.leader.life, fault, rng)
+            self.loop.after(delay, self._kill_process, done.leader, done.leader.process, fault, rng)
 
     def _kill_process(self, host: SimulatedHost, process: object, fault: SimulatedFault, rng: Stream) -> None:
-        if host.life is process and host.up and not self._healed:
+        if host.process is process and host.up and not self._healed:
             self._kill(fault, host.name, rng)
 
     def _change_and_cut(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
@@ -66,7 +66,7 @@ class MemberFaultInjector(DirectedFaultInjector):
         self.loop.after(rng.uniform(0.0, 0.003), self._cut_paths, ways, lasts_s)
         if rng.random() < 0.5:
             at = rng.uniform(0.3, 1.5)
-            self.loop.after(at, self._kill_process, done.leader, done.leader.life, fault, rng)
+            self.loop.after(at, self._kill_process, done.leader, done.leader.process, fault, rng)
 
     def _affected_hosts(self, done: Done, rng: Stream) -> list[str]:
         if done.change is None or rng.random() < 0.5:
@@ -108,11 +108,11 @@ class MemberFaultInjector(DirectedFaultInjector):
     def _previous_disk(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Reinsert a replaced disk, bringing back a member that may have been removed."""
         host = self.cluster.hosts[name]
-        previous = [media for media in host.shelf if not media.copied and media.member is not None]
+        previous = [media for media in host.removed_disks if not media.copied and media.member is not None]
         if not previous or not self._keeps_quorum_without(host, previous[0].member):
             return
         host.crash(power=True)
-        host.shelf.remove(previous[0])
+        host.removed_disks.remove(previous[0])
         host.put_in(previous[0])
         self.loop.after(rng.uniform(0.05, 2.0), self.cluster.revive, name)
 

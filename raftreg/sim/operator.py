@@ -126,7 +126,7 @@ class Operator:
         """Request a member change from a leader."""
         self.cluster.log(leader.name, f"is asked to {describe(change)}")
         if leader.raft is not None and not leader.raft.member.settled:
-            self._wait(leader.life)
+            self._wait(leader.process)
         self._submit(leader, lambda node: self._change(node, change, attempt))
 
     def _request_change(self, rng: Stream, change: MemberChange) -> None:
@@ -140,7 +140,9 @@ class Operator:
             change.kind, change.old or change.member, change.member if change.old else "", force=True
         )
         number = self._wait(self.loop.world)
-        self.loop.soon(host.life, self._begin_request, host.node, host.registry.membership, request, number)
+        self.loop.soon(
+            host.process, self._begin_request, host.node, host.registry.membership, request, number
+        )
 
     def _begin_request(
         self, node: RaftNode, membership: Membership, request: MemberChangeRequest, number: int
@@ -164,7 +166,7 @@ class Operator:
 
     def _submit(self, leader: SimulatedHost, work: Callable[[RaftNode], object]) -> None:
         if leader.up and leader.node is not None:
-            self.loop.soon(leader.life, self._begin, work, leader.node)
+            self.loop.soon(leader.process, self._begin, work, leader.node)
 
     def _begin(self, work: Callable[[RaftNode], object], node: RaftNode) -> None:
         self.loop.spawn(work(node))

@@ -6,7 +6,7 @@ nothing, a hung disk, and an isolated member that campaigns endlessly.
 
 from collections.abc import Awaitable
 from itertools import combinations
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from raftreg.consensus.members import Members
 from raftreg.registry import Registry
@@ -27,7 +27,7 @@ async def in_time(cluster: HostGroup, registry: Registry, answer: Awaitable[T], 
     """
     loop = cluster.loop
     host = cluster.hosts[registry.node_name]
-    process = host.life
+    process = host.process
     timers: list[SimHandle] = []
 
     def watch(since: float) -> None:
@@ -56,6 +56,16 @@ HUNG_DISK_S = 2.2
 LAG_S = 1.5  # maximum lag within a fault-free majority; scaled by the profile's timing
 
 
+class Majority(NamedTuple):
+    """A majority of the voters, and the time since which its hosts and their links have been fault-free."""
+
+    stable_since: float
+    hosts: tuple[str, ...]
+
+
+_NO_MAJORITY = Majority(stable_since=float("inf"), hosts=())
+
+
 class ClusterProgress:
     """Periodically checks a cluster's progress, from its first commit until `ended` is set."""
 
@@ -81,8 +91,8 @@ class ClusterProgress:
         if majority and now - since > POLL_S:
             self._check_progress(now, since, majority)
 
-    def most_stable_majority(self) -> tuple[float, tuple[str, ...]]:
-        """Find the majority that has been fault-free the longest. Return the time since when, and its hosts.
+    def most_stable_majority(self) -> Majority:
+        """Find the majority that has been fault-free the longest.
 
         With membership changes, this is a majority of the newest committed configuration. The time is no earlier than
         the last change, and every configuration that may take effect must also have had a fault-free majority since
@@ -95,27 +105,32 @@ class ClusterProgress:
             self._longest_undisturbed(*self._hosts_of(members)) for members in cluster.member_checks.live()
         ]
         if not majorities:
-            return float("inf"), ()
-        return max(cluster.member_checks.moved_at_s, *(since for since, _ in majorities)), majorities[0][1]
+            return _NO_MAJORITY
+        all_stable_since = max(majority.stable_since for majority in majorities)
+        stable_since = max(cluster.member_checks.moved_at_s, all_stable_since)
+        return Majority(stable_since, majorities[0].hosts)
 
     def _hosts_of(self, members: Members) -> tuple[list[str], int]:
         """Return the hosts with the disks of voters, and the number of voters."""
         found = [self.cluster.host_of(voter) for voter in sorted(members.voters)]
         return [host.name for host in found if host is not None], len(members.voters)
 
-    def _longest_undisturbed(self, names: list[str], voters: int) -> tuple[float, tuple[str, ...]]:
+    def _longest_undisturbed(self, names: list[str], voters: int) -> Majority:
+        """Return the majority among these hosts whose last fault ended first."""
         cluster = self.cluster
-        stable_at = {name: cluster.hosts[name].calm_since() for name in names}
-        healthy = [name for name in names if stable_at[name] <= self.loop.now]
-        best: tuple[float, tuple[str, ...]] = (float("inf"), ())
-        for group in combinations(healthy, voters // 2 + 1):
-            pairs = [cluster.network.calm_since(*pair) for pair in combinations(group, 2)]
-            best = min(best, (max(*(stable_at[name] for name in group), *pairs, 0.0), group))
-        return best
+        host_stable_since = {name: cluster.hosts[name].calm_since() for name in names}
+        healthy = [name for name in names if host_stable_since[name] <= self.loop.now]
+        candidates = [_NO_MAJORITY]
+        for hosts in combinations(healthy, voters // 2 + 1):
+            fault_ends = [host_stable_since[name] for name in hosts]
+            fault_ends += [cluster.network.calm_since(*link) for link in combinations(hosts, 2)]
+            candidates.append(Majority(stable_since=max(fault_ends), hosts=hosts))
+        # The hosts' names break a tie.
+        return min(candidates)
 
     def _some_disk_hangs(self) -> bool:
         since = self.loop.now - self.stall_limit_s
-        return any(host.pace.ends_at > since for host in self.cluster.hosts.values())
+        return any(host.disk_latency.ends_at > since for host in self.cluster.hosts.values())
 
     def _hung_disk_s(self) -> float:
         rafts = [host.raft for host in self.cluster.hosts.values()]

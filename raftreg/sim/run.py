@@ -111,7 +111,7 @@ def run(
         seconds,
         cluster.loop.now,
         max(0, len(cluster.member_checks.committed) - 1),
-        sum(len(host.shelf) for host in cluster.hosts.values()),
+        sum(len(host.removed_disks) for host in cluster.hosts.values()),
         tuple(sorted(cluster.operator.told.items())),
         tuple(cluster.story),
     )
@@ -204,11 +204,11 @@ def _heal(cluster: Cluster, injector: FaultInjector) -> None:
     now = cluster.loop.now
     for host in cluster.hosts.values():
         host.mend_disk()
-        host.pace.slow_until = 0.0
-        cluster.loop.at(max(now, host.life.paused_until) + 0.01, cluster.loop.world, host.start)
+        host.disk_latency.slow_until = 0.0
+        cluster.loop.at(max(now, host.process.paused_until) + 0.01, cluster.loop.world, host.start)
     if cluster.profile.membership is not None:
         cluster.operator.heal()
-    longest = max(host.life.paused_until for host in cluster.hosts.values())
+    longest = max(host.process.paused_until for host in cluster.hosts.values())
     if longest > now:
         cluster.loop.run_until(longest)
 

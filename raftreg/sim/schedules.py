@@ -382,7 +382,9 @@ def _full_disk(script: Script) -> None:
     script.write("n1", "lost", bytes(4000))
     script.run(1.5)  # Any later, the check for hung disks would make it step down anyway.
     _expect(
-        script, script.cluster.hosts["n1"].life.number == 1, "the process ended, though it may wait for room"
+        script,
+        script.cluster.hosts["n1"].process.number == 1,
+        "the process ended, though it may wait for room",
     )
     _expect(script, not script.raft("n1").member.leading, "the leader did not step down")
     script.until(script.write("n2"), "a write by the other two")
@@ -393,9 +395,9 @@ def _response_to_dead_process(script: Script) -> None:
     """A follower restarts with a forwarded write pending: its next request must not get that write's reply."""
     script.begin("n1")
     script.until(script.write("n1", "x"), "a write")
-    pace = script.cluster.hosts["n1"].pace
+    latency = script.cluster.hosts["n1"].disk_latency
     script.restart("n2")
-    pace.least_s = 0.9
+    latency.least_s = 0.9
     script.write("n2", "lost")
     script.run(0.01)
     script.restart("n2")
@@ -409,7 +411,7 @@ def _slower_than_heartbeats(script: Script) -> None:
     script.begin("n1")
     script.campaigners = set(script.cluster.names)
     for host in script.cluster.hosts.values():
-        host.pace.least_s = 0.9
+        host.disk_latency.least_s = 0.9
     for key in ("a", "b", "c"):
         script.until(script.write("n1", key), "a write")
     _expect(script, script.raft("n1").member.leading, "the leader gave up")
@@ -429,7 +431,7 @@ def _all_disks_slow(script: Script) -> None:
     term = script.raft("n1").member.term
     for sync_s in (2.5, 5.0):
         for host, share in zip(script.cluster.hosts.values(), (1.0, 0.9, 0.8), strict=True):
-            host.pace.least_s = sync_s * share
+            host.disk_latency.least_s = sync_s * share
         script.write("n1")
         script.run(sync_s + 0.5)
         _keep_writing(script, 10)
@@ -442,10 +444,10 @@ def _one_fast_disk(script: Script) -> None:
     script.begin("n1")
     hosts = script.cluster.hosts
     term = script.raft("n1").member.term
-    hosts["n1"].pace.least_s = hosts["n3"].pace.least_s = 3.0
+    hosts["n1"].disk_latency.least_s = hosts["n3"].disk_latency.least_s = 3.0
     _keep_writing(script, 7)
     _expect(script, script.raft("n1").member.term == term, "there was an election")
-    hosts["n3"].pace.least_s = 0.0
+    hosts["n3"].disk_latency.least_s = 0.0
     _keep_writing(script, 7)
     _expect(script, script.cluster.leader() in ("n2", "n3"), "the leader with the slow disk stayed")
 
@@ -457,7 +459,7 @@ def _dead_among_slow_disks(script: Script) -> None:
     script.campaigners = set(script.cluster.names)
     term = script.raft("n1").member.term
     for name, host in script.cluster.hosts.items():
-        host.pace.least_s = 1000.0 if name == "n1" else 2.5
+        host.disk_latency.least_s = 1000.0 if name == "n1" else 2.5
     _keep_writing(script, 25)
     _expect(script, any(script.raft(name).member.settled for name in ("n2", "n3")), "no other leader commits")
     _expect(script, script.raft("n2").member.term == term + 1, "there were several elections")
@@ -470,7 +472,7 @@ def _slow_disk_follows_leader(script: Script) -> None:
     term = script.raft("n1").member.term
     for step in range(150):
         for name, host in script.cluster.hosts.items():
-            host.pace.least_s = 2.5 if script.raft(name).member.leading else 0.0
+            host.disk_latency.least_s = 2.5 if script.raft(name).member.leading else 0.0
         if step % 5 == 0:
             script.write(script.cluster.leader() or "n1")
         script.run(0.2)
@@ -483,11 +485,11 @@ def _slower_than_elections(script: Script) -> None:
     """After the leader dies, an election succeeds although fsync is slower than the election timeout."""
     script.begin("n1")
     script.campaigners = {"n2", "n3"}
-    paces = [script.cluster.hosts[name].pace for name in ("n2", "n3")]
-    for pace in paces:
-        pace.least_s = 0.4
+    latencies = [script.cluster.hosts[name].disk_latency for name in ("n2", "n3")]
+    for latency in latencies:
+        latency.least_s = 0.4
     script.kill("n1")
     script.until(lambda: any(script.raft(name).member.leading for name in ("n2", "n3")), "another leader")
-    for pace in paces:
-        pace.least_s = 0.0
+    for latency in latencies:
+        latency.least_s = 0.0
     script.until(script.write("n2"), "a write by the other two")

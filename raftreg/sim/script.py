@@ -150,7 +150,7 @@ class Script:
                 host.raft.election.leader_contact = -1e9
         raft = self.raft(name)
         raft.election.deadline = 0.0
-        self.loop.soon(self.cluster.hosts[name].life, raft.member.want_tick)
+        self.loop.soon(self.cluster.hosts[name].process, raft.member.want_tick)
 
     def elect(self, name: str) -> None:
         """Make a host campaign until it wins. Raises Violation after STEP_TIMEOUT_S."""
@@ -175,7 +175,7 @@ class Script:
         """Request a member change from a leader. `name` is that of a host, `old` a member id."""
         host = self.cluster.hosts[leader]
         change = MemberChange(kind, self.id(name), old)  # type: ignore[arg-type]  # one of the kinds
-        self.loop.soon(host.life, self._begin_change, host, change)
+        self.loop.soon(host.process, self._begin_change, host, change)
         self.run(PACKET_S / 10)
 
     def _begin_change(self, host: SimulatedHost, change: MemberChange) -> None:
@@ -224,7 +224,7 @@ class Script:
             checks.acked_index = max(checks.acked_index, result.index)
             acknowledged.append(True)
 
-        self.loop.soon(host.life, lambda: self.loop.spawn(put()))
+        self.loop.soon(host.process, lambda: self.loop.spawn(put()))
         self.run(PACKET_S / 10)
         return lambda: bool(acknowledged)
 
@@ -244,7 +244,7 @@ class Script:
             if at < needed:
                 checks.violated("stale read", f"{name} answers at {at}; {needed} was acknowledged")
 
-        self.loop.soon(host.life, lambda: self.loop.spawn(get()))
+        self.loop.soon(host.process, lambda: self.loop.spawn(get()))
         self.run(PACKET_S / 10)
 
     def when_sent(self, kind: str, name: str, then: Callable[[], None], delay: float = 0.0) -> None:

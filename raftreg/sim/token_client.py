@@ -53,7 +53,7 @@ class TokenClient:
         self._schedule()
         host = self.cluster.hosts[self.chance.choice(self.cluster.doors)]
         if host.up and host.registry is not None:
-            self.loop.soon(host.life, self._begin, host.registry)
+            self.loop.soon(host.process, self._begin, host.registry)
 
     def _begin(self, registry: Registry) -> None:
         step = self.chance.choices((self._check_tokens, self._change, self._use_deleted), (3, 3, 4))[0]
