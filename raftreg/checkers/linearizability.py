@@ -248,6 +248,11 @@ def _without_unseen(operations: Sequence[Operation], model: Model) -> list[Opera
 SearchPath = tuple[int, Hashable]
 """A path of the search: the open calls that have taken effect (a bit each), and the state after them."""
 
+_Candidate = tuple[int, Hashable, Hashable]
+"""A path that is being extended, and `before_unknown`: if its last call has an unknown outcome, the state before that
+call, and otherwise None. Both types are plain tuples, because a search creates millions of them.
+"""
+
 
 class _Frontier:
     """All possible states of the key, advanced from one response to the next.
@@ -260,102 +265,119 @@ class _Frontier:
     * Of two paths to the same state, the one that uses fewer calls of unknown outcome is retained.
 
     The first two require that every written value is unique.
+
+    A call is identified by its position in `operations`. A set of calls is an integer with the bit `1 << call` for
+    each, which is much cheaper to copy and hash than a frozenset.
     """
 
     def __init__(self, operations: Sequence[Operation], model: Model, steps_max: int) -> None:
         self.operations = operations
         self.model = model
         self.steps_left = steps_max
-        self.earlier = _predecessors(operations)
-        self.differ = model.writes_differ(operations)
-        self.looks = [model.looks(operation) for operation in operations]
-        self.unknown = sum(1 << number for number, each in enumerate(operations) if not each.known)
-        self.open: list[int] = []
-        self.answered = 0
-        self.ways: set[SearchPath] = {(0, model.initial())}
+        self.predecessors = _predecessors(operations)
+        self.values_are_unique = model.writes_differ(operations)
+        self.is_read_only = [model.looks(operation) for operation in operations]
+        self.unknown = sum(1 << call for call, each in enumerate(operations) if not each.known)
+        self.open: dict[int, int] = {}  # the calls that are invoked and have not returned, with their bits
+        self.paths: set[SearchPath] = {(0, model.initial())}
+        self.returned = 0  # the set of calls whose responses all paths explain
 
     def failure(self) -> Operation | None:
         """Return the first call whose response no path explains."""
         events = []
-        for number, operation in enumerate(self.operations):
-            events.append((operation.invoked_s, 0, number))
+        for call, operation in enumerate(self.operations):
+            events.append((operation.invoked_s, False, call))
             if operation.known:
-                events.append((operation.ended_s, 1, number))
-        for _, is_return, number in sorted(events):
+                events.append((operation.ended_s, True, call))
+        for _, is_return, call in sorted(events):
             if not is_return:
-                self.open.append(number)
+                self.open[call] = 1 << call
                 continue
-            self.ways = self._prune_paths(self._finish(number))
-            if not self.ways:
-                return self.operations[number]
-            self.open.remove(number)
-            self.answered |= 1 << number
+            self.paths = self._prune_paths(self._extend_until_applied(call))
+            if not self.paths:
+                return self.operations[call]
+            self.returned |= self.open.pop(call)
         return None
 
-    def _finish(self, number: int) -> set[SearchPath]:
-        """Return the paths on which call `number` has taken effect, with its bit cleared."""
-        done: set[SearchPath] = set()
-        reached: set[tuple[int, Hashable, Hashable]] = set()
-        waiting: list[tuple[int, Hashable, Hashable]] = [(*way, None) for way in self.ways]
-        while waiting:
-            taken, state, without = self._apply_reads(*waiting.pop())
-            if taken >> number & 1:
-                done.add((taken ^ 1 << number, state))
+    def _extend_until_applied(self, returning_call: int) -> set[SearchPath]:
+        """Extend each path by open calls in every possible order, until the returning call has taken effect."""
+        returning_bit = self.open[returning_call]
+        extended: set[SearchPath] = set()
+        visited: set[_Candidate] = set()
+        pending: list[_Candidate] = [(applied, state, None) for applied, state in self.paths]
+        while pending:
+            applied, state, before_unknown = self._apply_reads(pending.pop())
+            if applied & returning_bit:
+                # A path lists only open calls, and this one is about to leave them.
+                extended.add((applied - returning_bit, state))
                 continue
-            for each in self.open:
-                after = self._state_after(each, taken, state, without)
-                if after is not None:
-                    place = (taken | 1 << each, after, None if self.operations[each].known else state)
-                    if place not in reached:
-                        reached.add(place)
-                        waiting.append(place)
-        return done
+            for call, bit in self.open.items():
+                if applied & bit:
+                    continue
+                after = self._state_after(call, applied, state, before_unknown)
+                if after is None:
+                    continue
+                candidate = (applied | bit, after, None if self.operations[call].known else state)
+                if candidate not in visited:
+                    visited.add(candidate)
+                    pending.append(candidate)
+        return extended
 
-    def _apply_reads(self, taken: int, state: Hashable, without: Hashable) -> tuple[int, Hashable, Hashable]:
-        """Apply all reads that can take effect now.
+    def _apply_reads(self, candidate: _Candidate) -> _Candidate:
+        """Apply all reads that can take effect now (the first pruning rule)."""
+        applied, state, before_unknown = candidate
+        for call, bit in self.open.items():
+            if not self.is_read_only[call] or applied & bit:
+                continue
+            after = self._state_after(call, applied, state, before_unknown)
+            # A read may reveal the state's index. That rules out no other order if only one write has its value.
+            identifies_write = self.values_are_unique and self.operations[call].kind == "read"
+            if after is not None and (after == state or identifies_write):
+                applied |= bit
+                state = after
+                before_unknown = None
+        return applied, state, before_unknown
 
-        `without` is the state before a call of unknown outcome that has just taken effect.
-        """
-        for each in self.open:
-            if self.looks[each]:
-                after = self._state_after(each, taken, state, without)
-                settles = self.differ and self.operations[each].kind == "read"
-                if after is not None and (after == state or settles):
-                    taken = taken | 1 << each
-                    state = after
-                    without = None
-        return taken, state, without
-
-    def _state_after(self, number: int, taken: int, state: Hashable, without: Hashable) -> Hashable | None:
-        """Return the state after an open call, None if it cannot take effect now, or need not."""
-        if taken >> number & 1:
-            return None
+    def _state_after(
+        self, call: int, applied: int, state: Hashable, before_unknown: Hashable
+    ) -> Hashable | None:
+        """Return the state after a call that is not in `applied`, or None if it cannot or need not take effect now."""
         self.steps_left -= 1
         if self.steps_left < 0:
             raise Undecided(f"{len(self.operations)} calls on one key: no verdict in the steps allowed")
-        before = self.earlier[number]
-        operation = self.operations[number]
-        if before is not None and not (taken | self.answered) >> before & 1:
+        predecessor = self.predecessors[call]
+        if predecessor is not None and not (applied | self.returned) & (1 << predecessor):
             return None
-        if without is not None and self.differ:
-            other = self.model.step(without, operation)
-            if other is not None and (other == without or not self.looks[number] or operation.kind == "read"):
+        operation = self.operations[call]
+        if before_unknown is not None and self.values_are_unique:
+            # The second pruning rule: another path covers this call if it also works without the unknown one.
+            alternative = self.model.step(before_unknown, operation)
+            is_failed_cas = self.is_read_only[call] and operation.kind != "read"
+            if alternative is not None and (alternative == before_unknown or not is_failed_cas):
                 return None
         after = self.model.step(state, operation)
         return None if after == state and not operation.known else after
 
-    def _prune_paths(self, ways: set[SearchPath]) -> set[SearchPath]:
-        """Drop paths that another path subsumes."""
+    def _prune_paths(self, paths: set[SearchPath]) -> set[SearchPath]:
+        """Drop paths that another path subsumes (the third pruning rule)."""
         groups: defaultdict[tuple[int, Hashable], list[SearchPath]] = defaultdict(list)
-        for way in sorted(ways, key=lambda each: (each[0] & self.unknown).bit_count()):
-            group = groups[way[0] & ~self.unknown, self.model.group(way[1])]
-            if not any(self._covers(other, way) for other in group):
-                group.append(way)
-        return {way for group in groups.values() for way in group}
+        for path in sorted(paths, key=self._unknown_count):
+            applied, state = path
+            known_calls = applied & ~self.unknown
+            group = groups[known_calls, self.model.group(state)]
+            if not any(self._covers(other, path) for other in group):
+                group.append(path)
+        return {path for group in groups.values() for path in group}
 
-    def _covers(self, one: SearchPath, other: SearchPath) -> bool:
-        is_subset = one[0] & ~other[0] & self.unknown == 0
-        return is_subset and self.model.covers(one[1], other[1])
+    def _unknown_count(self, path: SearchPath) -> int:
+        applied, _ = path
+        return (applied & self.unknown).bit_count()
+
+    def _covers(self, path: SearchPath, other: SearchPath) -> bool:
+        applied, state = path
+        other_applied, other_state = other
+        extra_unknown_calls = applied & ~other_applied & self.unknown
+        return not extra_unknown_calls and self.model.covers(state, other_state)
 
 
 def _predecessors(operations: Sequence[Operation]) -> list[int | None]:
