@@ -353,9 +353,11 @@ class AclResolver:
         """Return the cached result of `enter`, if the ACLs have not changed since."""
         return self._by_secret.get(secret) if secret else self._by_client_address.get(client)
 
-    def stranger(self, client: str, status: int) -> GuardedRegistry:
+    def unknown_token_registry(self, client: str, status: int) -> GuardedRegistry:
         """Return the registry view for an unknown token, which rejects every operation with `status`."""
         return UnknownTokenRegistry(self.registry, self, self.caller("", client), status)
+
+    stranger = unknown_token_registry  # its name in earlier releases
 
     def caller(self, secret: str, client: str, kind: str = "default", datacenter: str = "") -> AclCaller:
         """Resolve a token to its permissions here or in `datacenter`. Raises Refused (403) if it is unknown or expired.

@@ -48,7 +48,7 @@ async def call_authorized(context: ApiContext, request: Request, route: Route, h
         await access.catch_up()
     if access.mode == "off":
         try:
-            response = await handler(access.open.holder or _with_registry(context, access.open), request)
+            response = await handler(_context_for(context, access.open), request)
             if access.mode == "off" or not _only_read(request, route):
                 return response
         except Refused as refused:
@@ -175,27 +175,35 @@ def _admit(
     An unknown token with a body gets a registry that rejects every call, so that a malformed body is reported first.
     """
     if access.mode == "off":
-        return access.open.holder or _with_registry(context, access.open)
+        return _context_for(context, access.open)
     try:
-        guard = access.enter(secret, "" if secret else request.peer or "")
+        # The client's address matters only without a token, and is not looked up otherwise.
+        registry = access.enter(secret, "" if secret else request.peer or "")
     except Refused as refused:
-        access.missing.note(request.peer or "", "", (VALID_TOKEN,))
+        client = request.peer or ""
+        access.missing.note(client, "", (VALID_TOKEN,))
         if not request.body:
             raise Refused(route.unknown_token, refused.text) from None
-        guard = access.stranger(request.peer or "", route.unknown_token)
-    if route.guard != REGISTRY and route.guard != NAMED:
+        registry = access.unknown_token_registry(client, route.unknown_token)
+    # With these two guards, the registry checks the permissions of each call. Any other is RESOURCE[:LEVEL].
+    if route.guard not in (REGISTRY, NAMED):
         resource, _, access_level = route.guard.partition(":")
         if not resource:
             raise Denied("none: this path has no rule")
-        access_level = access_level or ("read" if request.is_read else "write")
-        guard.require(resource, access_level, context.node_name if resource in _NODE_RESOURCES else "")
-    return guard.holder or _with_registry(context, guard)
+        if not access_level:
+            access_level = "read" if request.is_read else "write"
+        resource_name = context.node_name if resource in _NODE_RESOURCES else ""
+        registry.require(resource, access_level, resource_name)
+    return _context_for(context, registry)
 
 
-def _with_registry(context: ApiContext, registry: ConditionalRegistry) -> ApiContext:
-    """Create the context for a registry view, and cache it in `holder`."""
-    own = replace(context, registry=registry, cached_reads=CachedReads())
+def _context_for(context: ApiContext, registry: ConditionalRegistry) -> ApiContext:
+    """Return a copy of the context that uses this view of the registry. It is cached in the view's `holder`."""
+    cached: ApiContext | None = registry.holder
+    if cached is not None:
+        return cached
+    view_context = replace(context, registry=registry, cached_reads=CachedReads())
     # Such a registry is used for one request, so caching the context would only create a reference cycle.
     if not isinstance(registry, UnknownTokenRegistry):
-        registry.holder = own
-    return own
+        registry.holder = view_context
+    return view_context

@@ -16,7 +16,7 @@ from raftreg.api.endpoints.agent.records import is_registered
 from raftreg.api.endpoints.unsupported import not_found
 from raftreg.api.endpoints.xds_rest import delay_rejection
 from raftreg.api.errors import FAILED_READ_HEADERS, explain, failure_response, unexpected_response
-from raftreg.api.forwarding import destination, forward, may_be_forwarded
+from raftreg.api.forwarding import destination, forward, linked_destination, may_be_forwarded
 from raftreg.api.lookups import is_remote_lookup, look_up
 from raftreg.api.request_options import check_scope, without_false_flags
 from raftreg.api.routes import BODY_SETTING, NAMED, OPEN, ROUTES, Route
@@ -176,6 +176,8 @@ def create_admission(
             return None
         route, request.rest = found
         if context.has_links and may_be_forwarded(context, request, route, size):
+            # This makes the listener stream a large body instead of reading it into memory.
+            request.forwarded_to = linked_destination(context, request, route)
             return None
         try:
             await admit(context, request, route, size)

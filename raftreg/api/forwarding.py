@@ -108,10 +108,15 @@ def may_be_forwarded(context: ApiContext, request: Request, route: Route, size: 
     """
     if route.path in _DC_IN_BODY:
         return size <= UNCOUNTED
+    return bool(linked_destination(context, request, route))
+
+
+def linked_destination(context: ApiContext, request: Request, route: Route) -> str:
+    """Return the linked datacenter that has to handle the request, if that is clear without its body, or ""."""
+    if route.path in _DC_IN_BODY or context.datacenters is None:
+        return ""
     name = destination(context, request, route)
-    if context.datacenters is not None and name in context.datacenters.links:
-        request.forwarded_to = name
-    return bool(request.forwarded_to)
+    return name if name in context.datacenters.links else ""
 
 
 async def forward(context: ApiContext, request: Request, route: Route, name: str) -> Response:

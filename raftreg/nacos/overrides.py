@@ -66,17 +66,25 @@ def with_overrides(command: Register, previous: Service, checks: Sequence[Check]
         return command
     assert command.service is not None
     service = command.service
-    own = list(map(_with_retention, command.checks))
+    # The overrides are stored in the instance, so it has to outlast its lease.
+    new_checks = [_with_retention(check) for check in command.checks]
+
     weight = _operator_weight(previous)
     if weight is not None:
         service = replace(_with_weight(service, weight), weights=previous.weights)
-        own = [check for check in own if not check.id.startswith(ZERO_WEIGHT)]
-        own += [] if weight else [zero_weight_check(service)]
-    if keys := stored_fields(previous).get("Overridden"):
-        service = _with_metadata(service, {k: v for k, v in (previous.meta or {}).items() if k in keys})
+        # A weight of 0 is stored as a check, which must follow the operator's weight instead of the client's.
+        new_checks = [check for check in new_checks if not check.id.startswith(ZERO_WEIGHT)]
+        if weight == 0:
+            new_checks.append(zero_weight_check(service))
+
+    if overridden_keys := stored_fields(previous).get("Overridden"):
+        metadata = {key: value for key, value in (previous.meta or {}).items() if key in overridden_keys}
+        service = _with_metadata(service, metadata)
+
     if _has_operator_status(previous, checks):
-        own = [check for check in own if check.notes != DISABLED]
-    return replace(command, service=service, checks=tuple(own))
+        # The operator has decided whether the instance is enabled, so the client cannot disable it.
+        new_checks = [check for check in new_checks if check.notes != DISABLED]
+    return replace(command, service=service, checks=tuple(new_checks))
 
 
 def has_overrides(service: Service, checks: Sequence[Check]) -> bool:

@@ -82,29 +82,43 @@ def check_work(catalog: Catalog, command: Transaction) -> None:
 def transact(core: Core, changes: Changes, command: Transaction) -> bytes:
     """Apply a transaction and return its encoded outcome. Raises Refused if that is too large."""
     operations = command.operations
-    size = 0
     if _cannot_fail(operations):
         outcome = run(core, changes, operations)
         assert not outcome.errors, "unconditional operations never fail"
         return _encode_outcome_fast(outcome)
 
-    def is_full(_: TxnOperation, found: Records) -> bool:
-        nonlocal size
-        size += _min_encoded_size(found, OUTCOME_BYTES_MAX - size)
-        return size > OUTCOME_BYTES_MAX
-
-    outcome = run(copy_of(core, operations), Changes(changes.index), operations, is_full)
-    if outcome.errors or size <= OUTCOME_BYTES_MAX:
-        encoded = _encode_outcome_fast(outcome)
-        size = len(encoded)
-    if size > OUTCOME_BYTES_MAX:
-        text = f"Transaction result({size} bytes) too large, max size: {OUTCOME_BYTES_MAX} bytes"
-        raise Refused(413, f"{text}. Read what it should return in a transaction of its own.")
-    if not outcome.errors:
-        again = run(core, changes, operations)
-        is_same = not again.errors and list(outcome.results) == list(again.results)
-        assert is_same, "a transaction does the same to the tables as to the copy"
+    # The tables have no undo, so every reason to reject the transaction must be found before they change.
+    expected, encoded = _dry_run(core, changes.index, operations)
+    if not expected.errors:
+        outcome = run(core, changes, operations)
+        assert not outcome.errors, "what succeeds on the copy succeeds on the tables"
+        assert list(expected.results) == list(outcome.results), "the copy gives the same results"
     return encoded
+
+
+def _dry_run(core: Core, index: int, operations: Sequence[TxnOperation]) -> tuple[TxnOutcome, bytes]:
+    """Run the operations on a copy. Return the outcome and its encoding, or raise Refused if that is too large."""
+    # A lower bound for the encoded results, so that a huge outcome is rejected without the work of encoding it.
+    bytes_min = 0
+
+    def is_full(_: TxnOperation, found: Records) -> bool:
+        nonlocal bytes_min
+        bytes_min += _min_encoded_size(found, OUTCOME_BYTES_MAX - bytes_min)
+        return bytes_min > OUTCOME_BYTES_MAX
+
+    outcome = run(copy_of(core, operations), Changes(index), operations, is_full)
+    # A failed transaction returns only its errors, so the size of its results does not matter.
+    if bytes_min > OUTCOME_BYTES_MAX and not outcome.errors:
+        raise _outcome_too_large(bytes_min)
+    encoded = _encode_outcome_fast(outcome)
+    if len(encoded) > OUTCOME_BYTES_MAX:
+        raise _outcome_too_large(len(encoded))
+    return outcome, encoded
+
+
+def _outcome_too_large(size: int) -> Refused:
+    text = f"Transaction result({size} bytes) too large, max size: {OUTCOME_BYTES_MAX} bytes"
+    return Refused(413, f"{text}. Read what it should return in a transaction of its own.")
 
 
 def _cannot_fail(operations: Sequence[TxnOperation]) -> bool:
