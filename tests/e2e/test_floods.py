@@ -127,7 +127,8 @@ def test_overload_returns_503_with_retry_after_and_bounded_memory(
     stopped_cluster: Cluster, quorum: bool, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for node in stopped_cluster.nodes.values():
-        node.arguments += ["--write-timeout", "2s", "--snapshot-entries", "1000"]
+        # A write that times out makes room for another, so slow writers would never reach the limit.
+        node.arguments += ["--write-timeout", "60s", "--snapshot-entries", "1000"]
     stopped_cluster.start()
     node = stopped_cluster.leader()
     if not quorum:
@@ -153,6 +154,8 @@ def test_overload_returns_503_with_retry_after_and_bounded_memory(
                 await asyncio.to_thread(block_commits_until_503, stopped_cluster, node, seen)
             finally:
                 stop.set()
+                if not quorum:
+                    node.kill()  # Otherwise the accepted writes would wait for their timeout.
                 await writing
                 watching.cancel()
 
