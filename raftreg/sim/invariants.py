@@ -235,7 +235,7 @@ def differ_at(first: RaftLog, second: RaftLog) -> int | None:
 
 class _Host(Protocol):
     name: str
-    life: SimProcess
+    process: SimProcess
 
 
 class WatchedReplica(Replica):
@@ -246,7 +246,7 @@ class WatchedReplica(Replica):
         self.checks = checks
         self.host = host
         self.node: RaftNode | None = None
-        self.life = host.life
+        self.life = host.process
         self.on_topics(self._changed)
 
     def apply(self, index: int, data: bytes | memoryview) -> list[Result]:
