@@ -20,7 +20,6 @@ from functools import partial
 
 import aiohttp
 
-from raftreg.registry.member_advice import NOT_CAUGHT_UP
 from tests.e2e.cluster import Cluster, Node, Reply, wait_until
 from tests.failures import safety_check
 
@@ -160,7 +159,7 @@ class Witness:
             kind, text = str(reply.status), reply.text.strip()
             # A restarted node waits only briefly to catch up, then rejects a stale read instead of serving old data.
             was_starting = began <= self._ended.get(port, float("-inf"))
-            is_excused = was_starting and target.endswith("&stale") and NOT_CAUGHT_UP in text
+            is_excused = was_starting and target.endswith("&stale") and text == "No cluster leader"
         except (aiohttp.ClientError, TimeoutError) as error:
             kind, text = type(error).__name__, str(error)
             was_down = self._ended.get(port, float("-inf")) >= began - EXCUSED_S or port not in self.ports
