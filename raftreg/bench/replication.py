@@ -4,7 +4,7 @@ import asyncio
 import itertools
 import math
 from contextlib import ExitStack, closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 
 from raftreg.bench.cluster import TIMEOUT_S, BenchCluster
@@ -30,6 +30,8 @@ class WriteLatency:
     size: int
     load: LoadResult
     applied: dict[str, Samples]
+    # The commit latency of the writes in `applied`. Unlike those in `load`, each follows a pause and has watchers.
+    watched_commit: Samples = field(default_factory=Samples)
 
     @property
     def everywhere(self) -> Samples:
@@ -88,22 +90,26 @@ async def write_latency(cluster: BenchCluster, clients: int, size: int, seconds:
     others = asyncio.create_task(run(clients=clients - 1, seconds=math.inf))
     try:
         async with asyncio.timeout(seconds + TIMEOUT_S):
-            applied = await _measure_apply_lag(cluster, leader, size, seconds)
+            applied, watched_commit = await _measure_apply_lag(cluster, leader, size, seconds)
     except TimeoutError:
         raise NotMeasured(f"a follower did not apply a write within {TIMEOUT_S:g} s") from None
     finally:
         others.cancel()
         await asyncio.gather(others, return_exceptions=True)
-    return WriteLatency(clients, size, load, applied)
+    return WriteLatency(clients, size, load, applied, watched_commit)
 
 
 async def _measure_apply_lag(
     cluster: BenchCluster, leader: str, size: int, seconds: float
-) -> dict[str, Samples]:
-    """Write one key repeatedly while a blocking query on each follower waits for it."""
+) -> tuple[dict[str, Samples], Samples]:
+    """Write one key repeatedly while a blocking query on each follower waits for it.
+
+    Returns the times until each follower's response, and those until the leader's.
+    """
     key = f"applied/{stopwatch():.3f}"
     followers = [node for node in cluster.nodes if node != leader]
     times: dict[str, list[float]] = {node: [] for node in followers}
+    commit_times: list[float] = []
     indexes = dict.fromkeys(followers, 0)
 
     async def wait(node: str, connection: NodeConnection) -> float:
@@ -119,6 +125,7 @@ async def _measure_apply_lag(
                 await asyncio.sleep(REARM_S)
                 start = stopwatch()
                 await cluster.put(connections[leader], key, (b"%d" % number).ljust(size, b"x"))
+                committed = stopwatch()
                 seen = await asyncio.gather(*waiting)
             finally:
                 for task in waiting:
@@ -126,11 +133,12 @@ async def _measure_apply_lag(
                 await asyncio.gather(*waiting, return_exceptions=True)
             # The first write creates the key and opens the connections.
             if number:
+                commit_times.append(committed - start)
                 for node, end in zip(followers, seen, strict=True):
                     times[node].append(end - start)
                 if start > until:
                     break
-    return {node: Samples(values) for node, values in times.items()}
+    return {node: Samples(values) for node, values in times.items()}, Samples(commit_times)
 
 
 async def rate_step(cluster: BenchCluster, rate: int, seconds: float) -> RateStep:

@@ -309,6 +309,7 @@ def document(results: BenchResults) -> dict[str, Any]:
                 "errors": len(each.load.errors),
                 "commit": each.load.latency.json(),
                 "applied": {node: samples.json() for node, samples in each.applied.items()},
+                "watched_commit": each.watched_commit.json(),
             }
             for each in results.writes
         ],

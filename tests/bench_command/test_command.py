@@ -44,6 +44,7 @@ def test_a_run_measures_all_parts_and_leaves_only_its_report(tmp_path):
         0 < each["detect"] <= each["elect"] and each["outage"] > 0 for each in found["election_rounds"]
     )
     assert replication.CASES == [(each["clients"], each["value_bytes"]) for each in found["replication"]]
+    assert all(each["watched_commit"] for each in found["replication"])
     assert all(len(each["applied"]) == 2 for each in found["replication"])
     assert 100 == found["open_loop"][0]["rate"]
     assert found["consistency"]["tried"]["faults"]

@@ -194,6 +194,8 @@ def test_a_link_delay_shows_in_the_replication_latency(tmp_path):
     assert 2 == len(found.applied)
     assert found.load.latency.at(0) >= 0.04
     assert found.everywhere.at(0) >= 0.06
+    assert found.watched_commit.at(0) >= 0.04
+    assert 2 * len(found.watched_commit) == len(found.everywhere), "both followers report each watched write"
 
 
 async def test_the_impact_part_counts_what_clients_see(tmp_path, monkeypatch):
