@@ -2,11 +2,11 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
-from raftreg.duties.check_changes import CHANGED_MAX, CheckChangeTracker
+from raftreg.duties.check_changes import CHANGED_MAX, CheckChangeTracker, Differences
 from raftreg.duties.deadlines import AT_ONCE_MAX, Key
 from raftreg.duties.deregistration import DeregistrationDeadlines, RemovalHolds
 from raftreg.duties.messages import Heartbeat, checks_again, no_ttl
@@ -14,7 +14,7 @@ from raftreg.duties.ttl import TTLChecks, key_of
 from raftreg.duties.ttl_handover import SERVING_POLL_S, TTLHandover
 from raftreg.errors import NotLeader, RaftregError, Refused
 from raftreg.model import Check
-from raftreg.registry import Registry
+from raftreg.registry import EVERYTHING, Registry
 from raftreg.registry.member_advice import Epoch
 from raftreg.state import Topic
 from raftreg.state.aliases import HIDES_NODE, Aliased, aliased, option
@@ -24,6 +24,7 @@ from raftreg.state.configuration.rollout_progress import is_awaited_pass
 from raftreg.state.outages import ends_silence, is_first_pass_in_outage
 from raftreg.state.queries import CheckById, Nothing
 from raftreg.state.silence import HOLD_PERCENT
+from raftreg.structs import MutableStruct
 from raftreg.versions import REMOVAL_HOLDS
 
 log = logging.getLogger(__name__)
@@ -102,6 +103,9 @@ def alias_status(alias: Check, found: Aliased) -> tuple[str, str]:
 _PAUSE_S_MIN: Final = 0.02  # minimum pause between two scans for changed checks
 # pause as a multiple of the scan's duration, so scans take at most 5% of the time
 _PAUSE_FACTOR: Final = 20.0
+# After each batch that a new leader loads, which takes about 2 ms. Clients are reconnecting then, and come first.
+_LOAD_PAUSE_S: Final = 0.01
+SLOW_LOAD_S: Final = 5.0  # The rest is loaded without pauses, so that a busy leader still expires TTLs.
 _IDLE_S: Final = 5.0
 _EFFORT_PER_NODE: Final = 5  # scanning a node costs as much as this many checks
 _ALIASES_MAX: Final = 100  # aliases to update per event loop iteration
@@ -109,8 +113,19 @@ _ALIASES_MAX: Final = 100  # aliases to update per event loop iteration
 Action = tuple[Command, Callable[[], None]]  # a command, and a callback that schedules its retry
 
 
+class _Scan(MutableStruct):
+    """A pass over the changed checks, in batches."""
+
+    remaining: Iterator[Differences]
+    alias_targets: set[str]  # the nodes whose aliases are updated at its end
+
+
 class CheckDuty:
-    """Maintains all checks of the cluster while this node is the leader."""
+    """Maintains all checks of the cluster while this node is the leader.
+
+    A new leader accepts heartbeats at once, and loads one batch of checks per step. Their deadlines count from the
+    election, so loading delays only those that are due before it ends.
+    """
 
     name = "checks"
 
@@ -128,10 +143,15 @@ class CheckDuty:
         self._seen = CheckChangeTracker(registry)
         self._leading = False
         self._epoch: Epoch | None = None
+        self._epoch_began = 0.0
+        self._epoch_index = 0  # A check with a higher modify_index has changed in this epoch.
+        self._loading: _Scan | None = None  # the first scan of the epoch, until it ends
         self._next_scan_at = 0.0
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
         """Wake the duty after a change of nodes or checks."""
+        if EVERYTHING in topics:
+            self._epoch_index = -1  # Restored checks count as changed, whatever their indexes are.
         was_pending = self._seen.pending
         self._seen.on_topics(topics)
         if self._leading and self._seen.pending and not was_pending:
@@ -140,11 +160,11 @@ class CheckDuty:
     async def on_heartbeat(self, caller: str, payload: object) -> object:
         """Handle a TTL heartbeat forwarded by any node, extending the check's deadline.
 
-        Only a change of the status, or of what `state.outages` records, is written to the Raft log.
+        Only a change of the status, or of what `state.outages` records, is written to the Raft log. Register this
+        handler as linearizable, so that a deposed leader cannot accept a heartbeat that its successor would miss.
         """
         heartbeat = Heartbeat.parse(payload)
-        # A consistent read, so that a deposed leader cannot accept a heartbeat that its successor would miss.
-        check = await self._read(heartbeat.node, heartbeat.check_id)
+        check = self._stored((heartbeat.node, heartbeat.check_id))
         if not self._registry.is_leader():
             raise NotLeader("this node is no longer the leader")
         if check is None or check.probe is None or check.probe.kind != "ttl":
@@ -167,10 +187,10 @@ class CheckDuty:
         return True
 
     async def _read(self, node: str, check_id: str) -> Check | None:
-        """Read a check consistently. The result is not cached: a fleet's heartbeats would evict clients' results."""
+        """Read a check consistently."""
         if self._registry.consensus.read_index_now() is None:
             await self._registry.read(Nothing())
-        return CheckById(node, check_id).run(self._registry.state).value
+        return self._stored((node, check_id))
 
     def _changes_marks(self, check: Check, heartbeat: Heartbeat) -> bool:
         state = self._registry.state
@@ -214,26 +234,36 @@ class CheckDuty:
         now = self._clock.now()
         epoch = self._registry.standing.epoch()
         is_new_leader = not self._leading
-        is_new_epoch = is_new_leader or epoch != self._epoch
-        if is_new_epoch:
-            self._drop_deadlines()
-            self._leading = True
-            self._epoch = epoch
-            self._seen.forget()
-            self._next_scan_at = now
+        if is_new_leader or epoch != self._epoch:
+            self._begin_epoch(epoch, now)
         updates: list[Action] = []
-        if now >= self._next_scan_at:
-            updates = await self._process_changes(now, is_new_epoch=is_new_epoch)
+        if self._loading is not None:
+            updates = await self._load_batch(self._loading)
+        elif now >= self._next_scan_at:
+            updates = await self._process_changes()
             self._next_scan_at = now + max(_PAUSE_S_MIN, (self._clock.now() - now) * _PAUSE_FACTOR)
         if is_new_leader:
             term, _ = epoch
-            await self._handover.take_over(term)
-        await self._handover.confirm_serving()
+            await self._handover.take_over(term, None if self._loading is None else self._load_ahead)
+        if self._loading is None:  # A round trip after each batch would hold up the loading.
+            await self._handover.confirm_serving()
         actions = [*self._expiries(now), *updates]
         for begin in range(0, len(actions), AT_ONCE_MAX):
             some = actions[begin : begin + AT_ONCE_MAX]
             await asyncio.gather(*(self._write_action(command, again) for command, again in some))
         return self._pause_s()
+
+    def _begin_epoch(self, epoch: Epoch, now: float) -> None:
+        self._drop_deadlines()
+        # Heartbeats are accepted before the first step, also in a term that was too short for one.
+        self._ttl.restart(now)
+        self._leading = True
+        self._epoch = epoch
+        self._epoch_began = now
+        self._epoch_index = self._registry.state.index
+        self._seen.forget()
+        self._loading = _Scan(self._seen.differences(), set())
+        self._next_scan_at = now + _PAUSE_S_MIN
 
     def _prepare_handover(self) -> None:
         if self._leading and self._epoch is not None:
@@ -244,33 +274,69 @@ class CheckDuty:
         """Drop all deadlines after losing leadership, or after a pause."""
         if self._leading:
             self._leading = False
+            self._loading = None
             self._ttl.clear()
             self._deregistrations.clear()
             self.holds.clear()
             self._aliases.clear()
             self._seen.forget()
 
-    async def _process_changes(self, now: float, *, is_new_epoch: bool = False) -> list[Action]:
+    async def _load_batch(self, scan: _Scan) -> list[Action]:
+        """Load the next checks. After the last ones, return the alias check updates."""
+        while self._scan_batch(scan, self._load):
+            if self._clock.now() - self._epoch_began < SLOW_LOAD_S:
+                return []
+            await asyncio.sleep(0)
+        self._loading = None
+        return await self._alias_updates(scan.alias_targets)
+
+    def _load_ahead(self, key: Key) -> None:
+        if check := self._stored(key):
+            self._load(check)
+
+    def _load(self, check: Check) -> None:
+        if check.modify_index > self._epoch_index:
+            self._track(check)
+        else:
+            self._ttl.inherit(check, self._epoch_began)
+            self._deregistrations.see(check, self._epoch_began)
+
+    def _track(self, check: Check) -> None:
+        now = self._clock.now()
+        self._ttl.see(check, now)
+        self._deregistrations.see(check, now)
+
+    def _forget(self, key: Key) -> None:
+        for part in (self._ttl, self._deregistrations, self._aliases):
+            part.forget(key)
+
+    def _stored(self, key: Key) -> Check | None:
+        """Read a check locally. The result is not cached: a fleet's heartbeats would evict clients' results."""
+        return CheckById(*key).run(self._registry.state).value
+
+    async def _process_changes(self) -> list[Action]:
         """Process changed checks in batches, and return the resulting alias check updates."""
-        targets: set[str] = set()
+        scan = _Scan(self._seen.differences(), set())
+        while self._scan_batch(scan, self._track):  # noqa: ASYNC110
+            await asyncio.sleep(0)
+        return await self._alias_updates(scan.alias_targets) if scan.alias_targets else []
+
+    def _scan_batch(self, scan: _Scan, track: Callable[[Check], None]) -> bool:
+        """Process as many checks as fit into one event loop iteration. Return whether more may be left."""
         effort = 0
-        track_ttl = self._ttl.inherit if is_new_epoch else self._ttl.see
-        for found in self._seen.differences():
-            targets.add(found.node)
+        for found in scan.remaining:
+            scan.alias_targets.add(found.node)
             for key in found.gone:
-                for part in (self._ttl, self._deregistrations, self._aliases):
-                    part.forget(key)
+                self._forget(key)
             for check in found.changed:
-                track_ttl(check, now)
-                self._deregistrations.see(check, now)
+                track(check)
                 target = self._aliases.see(check)
                 if target is not None:
-                    targets.add(target)
+                    scan.alias_targets.add(target)
             effort += found.looked_at + _EFFORT_PER_NODE
             if effort >= CHANGED_MAX:
-                effort = 0
-                await asyncio.sleep(0)
-        return await self._alias_updates(targets) if targets else []
+                return True
+        return False
 
     async def _alias_updates(self, nodes: set[str]) -> list[Action]:
         """Return the updates for aliases that target these nodes or may target any node."""
@@ -290,11 +356,19 @@ class CheckDuty:
         """Return the commands for due deadlines."""
         actions: list[Action] = []
         for key, update in self._ttl.take_due(now):
-            actions.append((update, partial(self._ttl.retry, key, now)))
+            actions.append((update, partial(self._retry, self._ttl, key, now)))
         self.holds.observe(self._clock.now())
         for key, deregister in self._deregistrations.take_due(now):
-            actions.append((deregister, partial(self._deregistrations.retry, key, now)))
+            actions.append((deregister, partial(self._retry, self._deregistrations, key, now)))
         return actions
+
+    def _retry(self, deadlines: TTLChecks | DeregistrationDeadlines, key: Key, now: float) -> None:
+        check = self._stored(key)
+        if check is None or check.probe is None:
+            # A heartbeat sets a deadline even before a scan has seen the check. No scan reports its removal then.
+            self._forget(key)
+        else:
+            deadlines.retry(key, now)
 
     async def _write_action(self, command: Command, again: Callable[[], None]) -> None:
         """Write a command, and schedule a retry if the write failed or its precondition was stale."""
@@ -317,6 +391,8 @@ class CheckDuty:
         times = [now + (SERVING_POLL_S if self._ttl.has_silent else _IDLE_S)]
         due_times = (self._ttl.next_due(), self._deregistrations.next_due())
         times.extend(time for time in due_times if time is not None)
-        if self._seen.pending:
+        if self._loading is not None:
+            times.append(now + _LOAD_PAUSE_S)
+        elif self._seen.pending:
             times.append(self._next_scan_at)
         return max(min(times) - now, 0.0)

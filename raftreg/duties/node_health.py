@@ -172,7 +172,7 @@ class LivenessDuty:
         """Add the checks of an absence. The member removes them itself, once it can probe again."""
         state = self._registry.state
         while self._supports_grace and (host := state.catalog.host(name)):
-            # The search visits every instance of the member, so it is repeated only after a change.
+            # The search visits every instance on the member's machine, so it is repeated only after a change.
             version = (state.catalog.node_index(name), state.level)
             if self._marked_at.get(name) == version or not any(unmarked_services(host, state.level)):
                 self._marked_at[name] = version
@@ -265,7 +265,7 @@ class LivenessDuty:
         if remaining is None or is_healthy != self._was_healthy.get(name):
             self._was_healthy[name] = is_healthy
             members = (catalog.host(peer.name) for peer in self._registry.consensus.status().peers)
-            sources = [one for one in members if one and one is not host]
+            sources = [one for one in members if one and one is not host and fold(name) in one.origin_counts]
             remaining = await moves.plan(sources, name, only_at=None if is_healthy else host)
             if remaining:
                 log.info("moving %d instances back to node %s", len(remaining), name)

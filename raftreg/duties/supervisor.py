@@ -149,7 +149,7 @@ class Duties:
     def _subscribe(self, checks: CheckDuty, health: ServerHealthDuty) -> None:
         registry = self._registry
         registry.on_topics(self._on_topics, keys=False)
-        registry.on_leader_call(TTL_CALL, checks.on_heartbeat)
+        registry.on_leader_call(TTL_CALL, checks.on_heartbeat, linearizable=True)
         registry.on_leader_call(AGAIN_CALL, checks.on_again)
         registry.on_leader_call(RENEWAL_CALL, self.sessions.on_renewal)
         registry.on_leader_call(TIMES_CALL, self.sessions.on_times)

@@ -64,13 +64,23 @@ class TTLChecks:
             self._deadlines.set(key, now + check.probe.ttl_s)
 
     def inherit(self, check: Check, now: float) -> None:
-        """Like `see`, for a check that a new leader finds. It is silent unless a heartbeat has already arrived."""
+        """Track a check that has not changed since `now`, when this node became the leader.
+
+        That may be seconds ago. The check is silent unless a heartbeat has arrived meanwhile, whose deadline stays.
+        """
         key = key_of(check)
+        if key in self._watched and self._watched[key].check.modify_index == check.modify_index:
+            return
         had_heartbeat = key in self._watched
         self.see(check, now)
         due = self._deadlines.due(key)
         if due is not None and not had_heartbeat:
             self._silent[key] = due
+
+    def restart(self, now: float) -> None:
+        """Give every tracked check a full TTL."""
+        for watched in list(self._watched.values()):
+            self.see(watched.check, now)
 
     @property
     def has_silent(self) -> bool:

@@ -13,8 +13,10 @@ A check therefore expires only after leaders have waited a whole TTL for it, in 
 
 import asyncio
 import math
+from collections.abc import Callable
 from typing import Final
 
+from raftreg.duties.deadlines import Key
 from raftreg.duties.ttl import RemainingTTL, TTLChecks
 from raftreg.errors import NotApplied
 from raftreg.registry import Registry
@@ -61,10 +63,13 @@ class TTLHandover:
         is_recent = self._registry.clock.now() - self._served_at <= GAP_S_MAX
         return self._remaining if term == self._ended_term and is_recent else []
 
-    async def take_over(self, term: int) -> None:
-        """Get the remaining times from whichever member led the previous term."""
+    async def take_over(self, term: int, load: Callable[[Key], None] | None = None) -> None:
+        """Get the remaining times from whichever member led the previous term.
+
+        A caller that has not loaded all checks yet passes `load`, which loads one ahead of the others.
+        """
         registry = self._registry
-        if registry.state.level < MEMBER_CALLS or not self._checks.has_silent:
+        if registry.state.level < MEMBER_CALLS or (load is None and not self._checks.has_silent):
             return
         try:
             # A new leader accepts no heartbeat until it has committed an entry, which a slow disk can delay.
@@ -79,4 +84,7 @@ class TTLHandover:
         for rows in await asyncio.gather(*calls):
             now = registry.clock.now()
             for row in rows or ():
-                self._checks.shorten(RemainingTTL(*row), now)
+                remaining = RemainingTTL(*row)
+                if load is not None:
+                    load((remaining.node, remaining.check_id))
+                self._checks.shorten(remaining, now)

@@ -97,6 +97,7 @@ _DONE, _REFUSED, _OVERLOADED, _NOT_APPLIED, _UNKNOWN = range(5)
 _PACKER = msgpack.Packer(unicode_errors="surrogateescape")
 
 LeaderCall = Callable[[str, object], Awaitable[object]]
+Barrier = Callable[[], Awaitable[None]]
 
 
 class Message:
@@ -142,14 +143,22 @@ class LeaderRpc:
         self._timeout_s = timeout_s
         self._handlers: dict[str, LeaderCall] = {}
         self._slow_kinds: set[str] = set()  # kinds whose handlers may take long
+        self._barriers: dict[str, Barrier] = {}  # by kind
         self._queue: list[Message] = []
         self._flush_handle: asyncio.Handle | None = None
         self._flush_at = math.inf  # in loop time
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def on_call(self, kind: str, handler: LeaderCall, *, slow: bool = False) -> None:
-        """Register the handler for a message kind. `slow` kinds are not batched, so they delay no others."""
+    def on_call(
+        self, kind: str, handler: LeaderCall, *, slow: bool = False, barrier: Barrier | None = None
+    ) -> None:
+        """Register the handler for a message kind. `slow` kinds are not batched, so they delay no others.
+
+        `barrier` is awaited once for a batch with such messages, before any handler. If it fails, the sender retries.
+        """
         self._handlers[kind] = handler
+        if barrier is not None:
+            self._barriers[kind] = barrier
         if slow:
             self._slow_kinds.add(kind)
 
@@ -241,6 +250,13 @@ class LeaderRpc:
         messages = _lists(data)
         if not all(len(message) == 2 and isinstance(message[0], str) for message in messages):
             raise Refused(500, "a message to the leader is malformed")
+        try:
+            for barrier in dict.fromkeys(
+                self._barriers[kind] for kind, _ in messages if kind in self._barriers
+            ):
+                await barrier()
+        except RaftregError as error:
+            return _pack([[_NOT_APPLIED, str(error)]] * len(messages))
         outcomes: list[object] = [None] * len(messages)
         remaining = enumerate(messages)
 

@@ -125,7 +125,7 @@ class Registry:
         self._reader = Reader(consensus, replica, self._changes, clock, read_timeout_s)
         self._ruled_writer = RuledWriter(self.state, self.validator, self._reader)
         self.standing = self._reader.standing
-        self._leader_rpc.on_call(_CONDITIONAL_CALL, self._on_conditional_call)
+        self._leader_rpc.on_call(_CONDITIONAL_CALL, self._on_conditional_call, barrier=self._catch_up)
         consensus.on_change(self.recent.notify)
         consensus.serve_calls(self._serve)
 
@@ -288,16 +288,22 @@ class Registry:
     async def _on_conditional_call(self, caller: str, message: object) -> object:
         """On the leader: handle a message of `tell_leader_if`, once the local state is known to be current."""
         row, kind, payload = cast("tuple[object, str, object]", message)
-        if self.consensus.read_index_now() is None:
-            await self._reader.read(Nothing(), _DEFAULT_READ)
         state = self.state
         if not holds(precondition_of(row), state.acl, state.core, state.times.now):
             raise PermissionsChanged
         return await self._leader_rpc.handle(caller, kind, payload)
 
-    def on_leader_call(self, kind: str, handler: LeaderCall) -> None:
-        """Register the leader's handler for a message kind: (calling node's name, payload) -> result."""
-        self._leader_rpc.on_call(kind, handler)
+    async def _catch_up(self) -> None:
+        if self.consensus.read_index_now() is None:
+            await self._reader.read(Nothing(), _DEFAULT_READ)
+
+    def on_leader_call(self, kind: str, handler: LeaderCall, *, linearizable: bool = False) -> None:
+        """Register the leader's handler for a message kind: (calling node's name, payload) -> result.
+
+        With `linearizable`, the handler finds every write that was acknowledged before its message arrived. A whole
+        batch shares one ReadIndex round for that, which matters because a busy leader rarely holds its lease.
+        """
+        self._leader_rpc.on_call(kind, handler, barrier=self._catch_up if linearizable else None)
 
     def on_topics(self, callback: Callable[[Sequence[Topic]], None], *, keys: bool = True) -> None:
         """Call back with the topics that each entry changed, or with (EVERYTHING,) when the state is replaced.

@@ -15,7 +15,7 @@ from raftreg.model.probe_targets import is_probed
 from raftreg.state.catalog import Catalog, Host
 from raftreg.state.changes import Changes
 from raftreg.state.commands import AbsenceSet
-from raftreg.state.member_machine import needs_member
+from raftreg.state.member_machine import needs_member, possibly_local_services
 from raftreg.state.registration import put_check
 from raftreg.versions import LOCAL_INSTANCES
 
@@ -48,7 +48,7 @@ def unmarked_services(host: Host, level: int) -> Iterator[Service]:
     own = host.services.get(SERVER_SERVICE)
     if own is not None and not _has_absence_check(host, own):
         yield own
-    for service in host.listed_services:
+    for service in possibly_local_services(host):
         is_affected = needs_member(host, service) if level >= LOCAL_INSTANCES else not service.address
         if is_affected and service is not own and not _has_absence_check(host, service):
             yield service

@@ -169,7 +169,7 @@ class Catalog:
             self._forget_id(host.node)
             self.size_bytes += node_size(node) - node_size(host.node)
             previous = host.node
-            host.node = node
+            host.put_node(node)
             if previous.address != node.address:
                 self._follow_address(changes, host, previous)
         if node.id:

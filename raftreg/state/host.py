@@ -6,10 +6,11 @@ from operator import attrgetter
 
 from msgspec import field
 
-from raftreg.model import Check, Node, Service
-from raftreg.model.instances import Instance, host_of
-from raftreg.model.probe_targets import is_local_check
+from raftreg.model import REGISTERED_AT, Check, Node, Service
+from raftreg.model.instances import Instance, fold_address, host_of
+from raftreg.model.probe_targets import is_local_check, is_loopback
 from raftreg.runtime.memory import untracked
+from raftreg.state.changes import fold
 from raftreg.state.lazy_rows import Entry
 from raftreg.structs import MutableStruct
 
@@ -44,6 +45,11 @@ class Host(MutableStruct):
     host_checks: dict[str, Check] = field(default_factory=dict)
     # By service ID, the host checks that apply to it, wherever they are stored. Services without any are left out.
     inherited: dict[str, tuple[Check, ...]] = field(default_factory=dict)
+    # The next two save a search through all services when a member has failed, or a leader is new.
+    # The IDs of the services whose address may mean this node's machine. `member_machine` has the exact rules.
+    locally_addressed: set[str] = field(default_factory=set)
+    # How many services were moved here, by the folded name of the node that they were registered through.
+    origin_counts: dict[str, int] = field(default_factory=dict)
 
     def hold(self) -> tuple[Node, list[Service], list[Check], dict[str, int]]:
         """Return the current records and times. They stay unchanged, because the next write copies them first."""
@@ -89,21 +95,33 @@ class Host(MutableStruct):
             return list(entries)
         return [(service, self.inherited.get(service.id, ()) + own) for service, own in entries]
 
+    def put_node(self, node: Node) -> None:
+        """Replace the node's own record."""
+        has_new_address = node.address != self.node.address
+        self.node = node
+        if has_new_address:
+            self.locally_addressed = {
+                one.id for one in self.listed_services if self._may_be_local(one.address)
+            }
+
     def put_service(self, service: Service) -> None:
         """Add or replace a service."""
         self._copy_on_write()
         at = bisect_left(self.ordered_services, service.id)
         if service.id in self.services:
+            self._unindex_service(self.services[service.id])
             self.listed_services[at] = service
         else:
             self.ordered_services.insert(at, service.id)
             self.listed_services.insert(at, service)
         self.services[service.id] = service
         self.entries[service.id] = service, self.checks_of(service.id)
+        self._index_service(service)
 
     def drop_service(self, service_id: str) -> None:
         """Remove a service whose checks were already removed."""
         self._copy_on_write()
+        self._unindex_service(self.services[service_id])
         del self.services[service_id], self.entries[service_id]
         self.inherited.pop(service_id, None)
         at = bisect_left(self.ordered_services, service_id)
@@ -167,6 +185,29 @@ class Host(MutableStruct):
         at = bisect_left(self.ordered_checks, check.id)
         del self.ordered_checks[at], self.listed_checks[at]
         self._forget(check)
+
+    def _index_service(self, service: Service) -> None:
+        if self._may_be_local(service.address):
+            self.locally_addressed.add(service.id)
+        self._count_origin(service, 1)
+
+    def _unindex_service(self, service: Service) -> None:
+        self.locally_addressed.discard(service.id)
+        self._count_origin(service, -1)
+
+    def _may_be_local(self, address: str) -> bool:
+        if not address:
+            return True
+        if is_loopback(self.node.address):  # Such a node has no machine of its own.
+            return False
+        return is_loopback(address) or fold_address(address) == fold_address(self.node.address)
+
+    def _count_origin(self, service: Service, change: int) -> None:
+        if service.extra and REGISTERED_AT in service.extra:
+            origin = fold(str(service.extra[REGISTERED_AT]))
+            count = self.origin_counts.pop(origin, 0) + change
+            if count:
+                self.origin_counts[origin] = count
 
     def _count_local(self, check: Check, change: int) -> None:
         if is_local_check(check):

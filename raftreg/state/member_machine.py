@@ -1,5 +1,7 @@
 """Defines which instances run on a member's machine. Absences, takeovers of probes and moves all follow it."""
 
+from collections.abc import Iterator
+
 from raftreg.model import REGISTERED_AT, SERF_HEALTH, Check, Service
 from raftreg.model.instances import fold_address
 from raftreg.model.probe_targets import is_loopback
@@ -13,6 +15,17 @@ def _runs_on_member(host: Host, service: Service) -> bool:
     if not service.address:
         return True
     return is_at_address_of(host, service) or (_has_local_check(host, service) and has_own_machine(host))
+
+
+def possibly_local_services(host: Host) -> Iterator[Service]:
+    """Return, in the order of their IDs, instances that include all those on the member's machine."""
+    ids = host.locally_addressed
+    if has_own_machine(host):
+        ids = ids.union(host.local_check_counts) - {NODE_LEVEL}
+    # Sorting most of the IDs would take longer than visiting all instances.
+    if len(ids) > len(host.services) // 2:
+        return iter(host.listed_services)
+    return (host.services[service_id] for service_id in sorted(ids))
 
 
 def is_at_address_of(host: Host, service: Service) -> bool:

@@ -51,7 +51,9 @@ class Pair:
             self.cluster.nodes[name] = Member(self.cluster, name)
         self.follower = self.cluster.nodes["n1"]
         self.leader, self.registry = (self.cluster.registry(name, timeout_s=0.5) for name in ("leader", "n1"))
-        self.leader.on_leader_call(TTL_CALL, CheckDuty(self.leader, lambda: None).on_heartbeat)
+        self.leader.on_leader_call(
+            TTL_CALL, CheckDuty(self.leader, lambda: None).on_heartbeat, linearizable=True
+        )
         self.leader.on_leader_call(RENEWAL_CALL, SessionDuty(self.leader, lambda: None).on_renewal)
         clock = self.registry.clock
         self.access = AclResolver(self.registry, clock)

@@ -47,7 +47,7 @@ class Node:
         )
         self.checks = CheckDuty(self.registry, lambda: None)
         self.registry.on_topics(self.checks.on_topics)
-        self.registry.on_leader_call(TTL_CALL, self.checks.on_heartbeat)
+        self.registry.on_leader_call(TTL_CALL, self.checks.on_heartbeat, linearizable=True)
         self.sessions = SessionDuty(self.registry, lambda: None)
         self.registry.on_topics(self.sessions.on_topics)
         self.registry.on_leader_call(RENEWAL_CALL, self.sessions.on_renewal)

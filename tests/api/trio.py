@@ -52,7 +52,7 @@ class Trio:
             registry = self.cluster.registry(name)
             checks = CheckDuty(registry, lambda: None)
             registry.on_topics(checks.on_topics)
-            registry.on_leader_call(TTL_CALL, checks.on_heartbeat)
+            registry.on_leader_call(TTL_CALL, checks.on_heartbeat, linearizable=True)
             registry.on_leader_call(AGAIN_CALL, checks.on_again)
             self.contexts[name] = ApiContext(
                 registry, registry.clock, name, SystemClock().uuid(), advertise_address=f"10.0.0.{number}"

@@ -276,7 +276,7 @@ def test_thousands_of_aliases_are_evaluated_over_several_loop_iterations() -> No
         await scene.at(1)
         await scene.register("n2", ttl_check("c", 1000))
         counting = asyncio.create_task(others())
-        await scene.duty._process_changes(scene.clock.now())
+        await scene.duty._process_changes()
         counting.cancel()
         assert turns > 1
 

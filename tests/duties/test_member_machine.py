@@ -9,6 +9,7 @@ from raftreg.checks.localhost import targets_localhost
 from raftreg.model import Check, Node, Probe
 from raftreg.model.probe_targets import is_local_check
 from raftreg.state.commands import CheckUpdate, Deregister, Move, Register
+from raftreg.state.member_machine import possibly_local_services
 from raftreg.versions import LOCAL_INSTANCES
 from tests.asynchronous import async_test
 from tests.duties import test_absence
@@ -160,3 +161,22 @@ async def test_moved_instance_does_not_belong_to_the_machine_that_stores_it(scen
     await scene.registry.write(Register("n2", checks=(Check("n2", "_node_maintenance", "m", "critical"),)))
     await scene.registry.write(Move("n2", "n1", ("a",)))
     assert {"n1": 1} == scene.passing()
+
+
+@async_test(run)
+async def test_absence_finds_the_local_instances_without_visiting_the_others(scene):
+    for number in range(10):
+        await scene.add("n2", f"remote{number}")
+    await scene.add("n2", "old-address", address="n2")
+    await scene.add("n2", "new-address", address="Other")
+    await scene.start("n2", address="other")
+    await scene.add("n2", "no-address", address="")
+    await scene.add("n2", "loopback", address="127.0.0.1")
+    await scene.add("n2", "local-check", probe=LOCALHOST)
+    await scene.add("n2", "removed", address="")
+    await scene.registry.write(Deregister("n2", "removed"))
+    await scene.registry.write(Register("n2", checks=(Check("n2", "disk", "d", "passing", probe=LOCALHOST),)))
+    visited = [service.id for service in possibly_local_services(scene.registry.state.catalog.host("n2"))]
+    assert ["consul", "local-check", "loopback", "new-address", "no-address"] == visited
+    await fail_n2(scene)
+    assert {"n2": 11} == scene.passing(), "the remote instances, and the one at the old address"

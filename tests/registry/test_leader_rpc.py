@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from raftreg.errors import OutcomeUnknown, Refused
+from raftreg.errors import NoLeader, OutcomeUnknown, Refused
 from raftreg.http.eager_tasks import begin
 from raftreg.registry.leader_rpc import BATCH_MESSAGES_MAX
 from tests.asynchronous import async_test
@@ -142,3 +142,26 @@ async def test_message_needs_no_task_and_is_dropped_if_its_sender_is_gone(cluste
     assert waiting.when_woken(woken.set)
     await woken.wait()
     assert (None, ["waiting"]) == (waiting.go_on(), heard)
+
+
+@async_test(run)
+async def test_batch_of_linearizable_messages_waits_for_one_read(
+    cluster: FakeCluster, *, monkeypatch
+) -> None:
+    leader, follower = cluster.registry("a"), cluster.registry("b")
+    events: list[object] = []
+
+    async def read(query: object, options: object) -> None:
+        if not events:
+            events.append("failed read")
+            raise NoLeader("no quorum")
+        events.append("read")
+
+    async def handle(caller: str, payload: object) -> None:
+        events.append(payload)
+
+    monkeypatch.setattr(leader.consensus, "read_index_now", lambda: None)
+    monkeypatch.setattr(leader._reader, "read", read)
+    leader.on_leader_call("beat", handle, linearizable=True)
+    await asyncio.gather(*(follower.tell_leader("beat", number) for number in range(3)))
+    assert ["failed read", "read", 0, 1, 2] == events
