@@ -32,9 +32,10 @@ log = logging.getLogger(__name__)
 
 INTERVAL_S_MIN: Final = 1.0
 FIRST_PART: Final = 0.1  # a check with no known status is first probed within this fraction of its interval
-# A check that moved here is probed within this time, plus 2 ms for each that moved before it.
+# A check that moved here is probed within this time, plus 10 ms for each that moved before it, and always within its
+# interval. A faster takeover would hold up the clients of the failed node, which reconnect at the same time.
 PROMPT_S: Final = 0.5
-_MOVED_SPACING_S: Final = 0.002
+_MOVED_SPACING_S: Final = 0.01
 _TAKEOVER_S: Final = 2.0
 _CHANGES_MAX: Final = 128  # changed checks handled per event loop iteration
 _PROBE_STARTS_MAX: Final = 16  # probes started per event loop iteration
