@@ -9,19 +9,22 @@ Each instance has its own connection. Every 10 s it sends a heartbeat or gets an
 looks up a service: linearizably, with ?stale, or over DNS (a third each). Per 1,000 instances, there are 200 watchers
 and 2 registrations per second. Consul gets a client agent per 100 instances. etcd is used through its JSON gateway.
 
-With --large, the interval is 60 s, a tenth of the instances is probed, and 50 share a connection. There are
+With --large, the interval is 60 s, a tenth of the instances is probed, and 50 share a client. There are
 1,000 watchers, and 300 lookups and 10 registrations per second.
+
+The rounds begin once the latency has settled, and give a median and a range. The leader is killed once, at the end.
 The exit code is 1 if a product could not be measured, or if a lookup lacked an instance before the leader was killed.
 """
 
 import argparse
 import asyncio
+import math
 import os
 import sys
 import time
 from collections.abc import Sequence
 from contextlib import aclosing
-from statistics import mean
+from statistics import mean, median
 
 import uvloop
 
@@ -39,6 +42,7 @@ from tests.e2e.cluster import Node
 PEERS = ("consul", "etcd")
 LARGE = Size(100_000, 1_000, 10, 300, interval_s=60, instances_per_probe=10, instances_per_client=50)
 IDLE_S, WARM_UP_S, FAILURE_S = 3.0, 5.0, 10.0
+WARM_UPS_MAX = 8
 CPU = "CPU of all servers per 1,000 instances, %"
 AGENT_CPU, AGENT_MEMORY = "&emsp;plus CPU of the agents, %", "&emsp;plus memory of all agents, MiB"
 IDLE_CPU, IDLE_MEMORY = "CPU of all idle servers, %", "Memory of an idle server, MiB"
@@ -53,6 +57,7 @@ FAULTS = "Unfinished requests and incomplete lookups"
 AFTER_KILL = "&emsp;after a leader kill"
 # A row of the second measurement has its title in the first, followed by AFTER_KILL.
 Results = dict[str, float]
+Rounds = dict[str, list[float]]  # the results of all rounds, by title
 _HEARTBEATS, _LOOKUPS, _ = P99
 _LATENCY = [title + suffix for title in (_HEARTBEATS, _LOOKUPS, FAULTS) for suffix in ("", AFTER_KILL)]
 DOC_ROWS = {
@@ -63,6 +68,10 @@ DOC_ROWS = {
 
 def _p99_ms(timings: dict[str, list[Timing]], kinds: Sequence[str]) -> float:
     return 1e3 * percentile([one.seconds() for kind in kinds for one in timings[kind]], 0.99)
+
+
+def _unfinished(timings: dict[str, list[Timing]]) -> int:
+    return sum(one.waiting > 0 for some in timings.values() for one in some)
 
 
 def _memory(nodes: Sequence[Node]) -> list[float]:
@@ -85,9 +94,7 @@ async def _measure(target: Target, fleet: Fleet, seconds: float, idle: Results) 
         "CPU steal time, % of all cores": stolen(),
         "Probes per second": (fleet.probe_target.probes - probes) / (time.monotonic() - began),
         **{title: _p99_ms(timings, kinds) for title, kinds in P99.items()},
-        FAULTS: fleet.incomplete
-        - incomplete
-        + sum(one.waiting > 0 for some in timings.values() for one in some),
+        FAULTS: fleet.incomplete - incomplete + _unfinished(timings),
     }
     if target.agents:
         results[AGENT_CPU] = sum(shares[len(servers) : -1]) / thousands
@@ -95,32 +102,60 @@ async def _measure(target: Target, fleet: Fleet, seconds: float, idle: Results) 
     return results
 
 
-async def _run(target: Target, fleet: Fleet, options: argparse.Namespace) -> Results:
+async def settle(fleet: Fleet, seconds: float) -> None:
+    """Run the load until two periods in a row have finished all requests, with a p99 within a factor of two."""
+    if fleet.size.instances_per_client > 1:
+        # Such clients are busy. One slow response would make them all connect again, which slows further responses.
+        await fleet.open_all_connections()
+    previous_ms = math.inf
+    for _ in range(WARM_UPS_MAX):
+        timings = await fleet.run(seconds, fleet.rates())
+        p99_ms = _p99_ms(timings, (HEARTBEATS, *LOOKUPS))
+        if _unfinished(timings):
+            previous_ms = math.inf
+        elif previous_ms / 2 <= p99_ms <= previous_ms * 2:
+            return
+        else:
+            previous_ms = p99_ms
+    print("fleet: the latency has not settled. Stop other programs, or lower --scale.", file=sys.stderr)
+
+
+async def _run(target: Target, fleet: Fleet, options: argparse.Namespace) -> Rounds:
     cpu = cpu_meter([*map(pid_of, target.nodes)])
     await asyncio.sleep(min(IDLE_S, options.seconds))
     idle = {IDLE_CPU: sum(cpu()), IDLE_MEMORY: mean(_memory(target.nodes))}
     async with aclosing(fleet):
         start_s = await start_fleet(target, fleet, options.start_timeout)
-        await fleet.run(min(WARM_UP_S, options.seconds), fleet.rates())
+        await settle(fleet, min(WARM_UP_S, options.seconds))
         # Stale lookups may have missed the last registrations.
         fleet.incomplete = 0
-        steady = await _measure(target, fleet, options.seconds, idle)
+        rounds = [await _measure(target, fleet, options.seconds, idle) for _ in range(options.rounds)]
         if fleet.incomplete:
             raise Rejected(f"{fleet.incomplete} lookups lacked an instance")
         target.nodes[await asyncio.to_thread(target.number_of, "leader")].kill()
         failure = await _measure(target, fleet, min(FAILURE_S, options.seconds), idle)
     after = {title + AFTER_KILL: failure[title] for title in (BUSIEST, TOTAL, *P99, FAULTS)}
-    return steady | after | idle | {START: start_s}
+    steady = {title: [results[title] for results in rounds] for title in rounds[0]}
+    once = after | idle | {START: start_s, FAULTS: sum(steady[FAULTS])}
+    return steady | {title: [value] for title, value in once.items()}
 
 
-def comparison(size: Size, columns: dict[str, Results], titles: Sequence[str] = ()) -> str:
+def _median_and_range(values: Sequence[float]) -> str:
+    lowest, highest = number(min(values)), number(max(values))
+    return lowest if lowest == highest else f"{number(median(values))} ({lowest} to {highest})"
+
+
+def comparison(size: Size, columns: dict[str, Rounds], titles: Sequence[str] = ()) -> str:
     """Format these rows for the docs, or else all rows for a terminal."""
     every = dict.fromkeys(title for results in columns.values() for title in results)
     ordered = [title + suffix for title in (*DOC_ROWS["fleet"], *every) for suffix in ("", AFTER_KILL)]
     rows = [
         [
             AFTER_KILL if title.endswith(AFTER_KILL) else title,
-            *(number(results[title]) if title in results else "n/a" for results in columns.values()),
+            *(
+                _median_and_range(results[title]) if title in results else "n/a"
+                for results in columns.values()
+            ),
         ]
         for title in titles or dict.fromkeys(ordered)
         if title in every
@@ -129,7 +164,7 @@ def comparison(size: Size, columns: dict[str, Results], titles: Sequence[str] = 
 
 
 def _compare(options: argparse.Namespace, size: Size) -> int:
-    columns: dict[str, Results] = {}
+    columns: dict[str, Rounds] = {}
     versions: dict[str, str] = {}
     failures: list[str] = []
     block = "large" if options.large else "fleet"
@@ -144,7 +179,8 @@ def _compare(options: argparse.Namespace, size: Size) -> int:
             failures.append(f"- Not measured: {product}: {describe_error(error)}")
         # After each product, because the next one may take minutes.
         if options.update_docs and columns:
-            source = caption(f"one run of {options.seconds:g} s", f"{stolen():.0f} %", versions)
+            method = f"{options.rounds} rounds of {options.seconds:g} s, and one leader kill"
+            source = caption(method, f"{stolen():.0f} %", versions)
             text = "\n\n".join([comparison(size, columns, DOC_ROWS[block]), source, *failures])
             write_block(ROOT / PERFORMANCE, block, text)
     print(comparison(size, columns), *failures, sep="\n")
@@ -175,10 +211,8 @@ def main() -> int:
     parser.add_argument(
         "--scale", type=float, help="1 is 10,000 instances (default 0.2), or all of --large (default 1)"
     )
-    parser.add_argument(
-        "--seconds", type=float, help="of a measurement (default 20; --large 60; --capacity 1)"
-    )
-    parser.add_argument("--rounds", type=int, default=5, help="of --capacity (default 5)")
+    parser.add_argument("--seconds", type=float, help="of a round (default 10; --capacity 1)")
+    parser.add_argument("--rounds", type=int, default=5, help="how often to measure (default 5)")
     parser.add_argument(
         "--start-timeout", type=float, default=300.0, help="seconds to register the fleet (default 300)"
     )
@@ -191,7 +225,7 @@ def main() -> int:
     if options.scale is None:
         options.scale = 1.0 if options.large else 0.2
     if options.seconds is None:
-        options.seconds = 1.0 if options.capacity else 60.0 if options.large else 20.0
+        options.seconds = 1.0 if options.capacity else 10.0
     if options.scale < 0.002 or options.seconds < 1 or options.rounds < 1:
         parser.error("--scale must be at least 0.002, and --seconds and --rounds at least 1")
     size = (LARGE if options.large else Size()).scaled(options.scale)

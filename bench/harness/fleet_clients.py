@@ -14,7 +14,7 @@ import re
 import ssl
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from time import monotonic
@@ -28,8 +28,11 @@ from bench.harness.fleet_protocols import ProbeTarget, Resolver
 TTL_S = 900
 INSTANCES_PER_SERVICE, WATCHERS_PER_SERVICE = 10, 20
 CONCURRENT_REGISTRATIONS = 96
-# A client opens another connection only while its first one waits for a response.
+# A client uses a second connection only while its first one waits for a response.
 CONNECTIONS_PER_CLIENT = 2
+# All clients share one event loop, in which a TLS handshake takes over 1 ms. Hundreds at once would stall every client,
+# also those of healthy nodes. So only this many watchers connect at a time, and this many other clients.
+WATCHER_HANDSHAKES, CLIENT_HANDSHAKES = 8, 32
 RETRY_S, SYNC_S, DRAIN_S = 0.1, 0.5, 4.0
 HEARTBEATS, REGISTRATIONS, CHANGES = "heartbeats", "registrations", "changes"
 UNWATCHED_REGISTRATIONS = "registrations without watchers"
@@ -97,6 +100,8 @@ class Fleet:
         self.incomplete = 0
         self._idle: dict[tuple[int, int], list[Connection]] = defaultdict(list)
         self._slots = defaultdict[int, asyncio.Semaphore](lambda: asyncio.Semaphore(CONNECTIONS_PER_CLIENT))
+        self._watcher_handshakes = asyncio.Semaphore(WATCHER_HANDSHAKES)
+        self._client_handshakes = asyncio.Semaphore(CLIENT_HANDSHAKES)
         self._resolvers = [Resolver(address) for address in endpoints.dns]
         self._down: set[int] = set()
         # By service. The version of its first instance is the number of its changes.
@@ -155,6 +160,19 @@ class Fleet:
             if number % 50 == 49 or number == size.watchers - 1:
                 # A watcher ends only with an error, which `run` raises.
                 await asyncio.wait((is_ready, task), return_when=asyncio.FIRST_COMPLETED)
+
+    async def open_all_connections(self) -> None:
+        """Give each client the second connection that it would otherwise open during the first slow response."""
+
+        async def connect(client: int) -> None:
+            node = self._node(client)
+            while len(self._idle[client, node]) < CONNECTIONS_PER_CLIENT:
+                connection = await self._connect(node, self._client_handshakes, [])
+                # A node soon closes a connection that has never sent a request.
+                await connection.send(self._encode(self._api.lookup("service-0", STALE)))
+                self._idle[client, node].append(connection)
+
+        await asyncio.gather(*map(connect, range(self.size.instances // self.size.instances_per_client)))
 
     async def run(self, seconds: float, rates: Mapping[str, float]) -> dict[str, list[Timing]]:
         """Send a load for some time. Return the timings by kind, once all have finished or DRAIN_S has passed."""
@@ -262,7 +280,7 @@ class Fleet:
             node = self._node(client)
             async with self._slots[client], self._failing_over(node):
                 idle = self._idle[client, node]
-                connection = idle.pop() if idle else await self._connection(node).__aenter__()
+                connection = idle.pop() if idle else await self._connect(node, self._client_handshakes, idle)
                 try:
                     status, body = await connection.send(self._encode(request))
                 except BaseException:
@@ -279,7 +297,9 @@ class Fleet:
         follow = self._etcd_events if self._api is ETCD else self._blocking_queries
         while True:
             node = self._node(number)
-            async with self._failing_over(node), self._connection(node) as connection:
+            async with self._failing_over(node), AsyncExitStack() as stack:
+                connection = await self._connect(node, self._watcher_handshakes, [])
+                stack.push_async_exit(connection)
                 async for index, body in follow(connection, f"service-{service}", index):  # noqa: B007, B020
                     version = max([seen, *map(int, _VERSION.findall(body))])
                     for change in changes[seen:version]:
@@ -336,8 +356,14 @@ class Fleet:
                 ) from error
             await asyncio.sleep(0.001)
 
-    def _connection(self, node: int) -> Connection:
-        return Connection(self.endpoints.http[node], self.endpoints.tls)
+    async def _connect(self, node: int, handshakes: asyncio.Semaphore, idle: list[Connection]) -> Connection:
+        """Open a connection, unless one of the client's becomes idle while it waits for its turn."""
+        async with handshakes:
+            if node in self._down:
+                raise ConnectionRefusedError
+            if idle:
+                return idle.pop()
+            return await Connection(self.endpoints.http[node], self.endpoints.tls).__aenter__()
 
     def _encode(self, request: Request) -> bytes:
         return request._replace(headers=request.headers + self.endpoints.headers).encode()

@@ -10,7 +10,7 @@ import uvloop
 from bench import fleet
 from bench.harness.apis import CONSUL
 from bench.harness.client import Request, fetch
-from bench.harness.fleet_clients import HEARTBEATS, LOOKUPS, Endpoints, Fleet, Rejected, Size
+from bench.harness.fleet_clients import HEARTBEATS, LOOKUPS, Endpoints, Fleet, Rejected, Size, Timing
 from bench.harness.fleet_cluster import fleet_cluster
 from tests.bench.test_command import python
 
@@ -24,7 +24,7 @@ def rows(*arguments):
 
 
 def test_the_fleet_is_measured_with_and_without_a_leader_failure():
-    table = rows("--scale", "0.02")
+    table = rows("--scale", "0.02", "--rounds", "1")
     assert "200 instances" == table[0][0]
     assert float(dict(table)["Probes per second"]) > 0
     at = [row[0] for row in table].index("p99 until all watchers see a change, ms")
@@ -51,6 +51,8 @@ def test_each_instance_has_a_connection_and_every_kind_of_lookup_notices_missing
         async with aclosing(clients):
             await clients.start()
             assert int(re.search(rb"\nraftreg_client_connections (\d+)", send("GET", "/metrics"))[1]) >= 10
+            await clients.open_all_connections()
+            assert int(re.search(rb"\nraftreg_client_connections (\d+)", send("GET", "/metrics"))[1]) >= 20
             await clients.run(0.1, dict.fromkeys(LOOKUPS, 10))
             assert 0 == clients.incomplete
             for number in range(10):
@@ -77,8 +79,25 @@ def test_the_large_fleet_has_the_documented_rates():
     assert [1500, 10, 100, 100, 100] == list(rates.values())
 
 
+def test_rounds_are_shown_as_a_median_and_a_range():
+    assert "| 20 (10 to 90) |" in fleet.comparison(Size(), {"a": {fleet.CPU: [90, 10, 20]}}, [fleet.CPU])
+
+
+async def test_warm_up_lasts_until_the_latency_has_settled(monkeypatch):
+    latencies_s = [3.0, 1.0, 0.08, 0.07, 0.06]
+
+    async def run(seconds, rates):
+        timing = Timing(due=0, waiting=0, ended=latencies_s.pop(0))
+        return {kind: [timing] for kind in rates}
+
+    clients = Fleet(CONSUL, Endpoints([], [], None, ""), Size(10))
+    monkeypatch.setattr(clients, "run", run)
+    await fleet.settle(clients, 1)
+    assert [0.06] == latencies_s
+
+
 def test_only_a_product_with_agents_has_their_cost():
-    columns = {"a": {fleet.CPU: 20.0}, "b": {fleet.CPU: 3.0, fleet.AGENT_CPU: 45.0}}
+    columns = {"a": {fleet.CPU: [20.0]}, "b": {fleet.CPU: [3.0], fleet.AGENT_CPU: [45.0]}}
     assert [f"| {fleet.CPU} | 20 | 3 |", f"| {fleet.AGENT_CPU} | n/a | 45 |"] == fleet.comparison(
         Size(), columns, fleet.DOC_ROWS["fleet"]
     ).splitlines()[2:]
