@@ -168,7 +168,7 @@ class Fleet:
             node = self._node(client)
             while len(self._idle[client, node]) < CONNECTIONS_PER_CLIENT:
                 connection = await self._connect(node, self._client_handshakes, [])
-                # A node soon closes a connection that has never sent a request.
+                # A node may close a connection that has never sent a request.
                 await connection.send(self._encode(self._api.lookup("service-0", STALE)))
                 self._idle[client, node].append(connection)
 

@@ -28,7 +28,7 @@ T = TypeVar("T")
 # young collections free nearly everything. Only long-lived cycles, such as closed connections, need a full collection,
 # and they can wait.
 #
-# Python starts a young collection when allocations exceed deallocations by 700. That never happens while each write
+# Python starts a young collection when allocations far exceed deallocations. That never happens while each write
 # replaces an old record, so the next collection has 100,000 objects to scan, which takes 10 ms. Therefore
 # `collect_young` is called every few thousand commands.
 #
@@ -45,6 +45,9 @@ FULL_EVERY_S = 600.0  # on a follower
 FULL_EVERY_S_LEADING = 3600.0
 POLL_S = 30.0
 YOUNG_POLL_S = 0.1  # only with the incremental collector of Python 3.14.0 to 3.14.4
+# With Python's (700, 10), a backlog of requests is scanned twice before it is served, which takes a seventh of a busy
+# node's time. The lower second number keeps a collection of both young generations short.
+YOUNG_THRESHOLDS = (5000, 1)
 _NEVER = 1 << 30  # as the generation 2 threshold, disables automatic full collections
 
 untrack = ctypes.pythonapi.PyObject_GC_UnTrack  # only for objects that cannot be part of a cycle
@@ -160,8 +163,8 @@ class GcScheduler:
         self._now = now
         self._tables = tables
         self._last = now()
-        young, middle, _ = gc.get_threshold()
-        gc.set_threshold(young, middle, _NEVER)
+        young, _, _ = gc.get_threshold()
+        gc.set_threshold(*YOUNG_THRESHOLDS, _NEVER)
         # Allocation threshold for manual young collections; 0 if Python runs them itself.
         self._young_threshold = 0 if gc.get_threshold()[2] == _NEVER else young
 

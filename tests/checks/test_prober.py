@@ -169,7 +169,7 @@ async def test_probes_of_many_moved_checks_are_staggered(scene: Scene) -> None:
         assert [] == await scene.at(1)
     assert 300 == len(scene.prober)
     counts = []
-    for time in (1.2495, 1.4495, 1.9):
+    for time in (1.2495, 2.2495, 4.3):
         asked = 0
         while found := await scene.at(time):
             asked += len(found)

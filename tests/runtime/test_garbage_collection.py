@@ -10,7 +10,14 @@ import pytest
 
 from raftreg.model import Check, Node, Probe, Service
 from raftreg.registry import Replica
-from raftreg.runtime.memory import APPLIED_BYTES, FULL_EVERY_S, FULL_EVERY_S_LEADING, GcScheduler, forget
+from raftreg.runtime.memory import (
+    APPLIED_BYTES,
+    FULL_EVERY_S,
+    FULL_EVERY_S_LEADING,
+    YOUNG_THRESHOLDS,
+    GcScheduler,
+    forget,
+)
 from raftreg.state import State
 from raftreg.state.commands import KVSet, Register, WriteRequest
 from raftreg.state.wire import encode_batch, encode_request
@@ -49,9 +56,8 @@ def test_a_full_collection_is_rare_and_rarer_on_the_leader(leads: bool, every_s:
 
 
 def test_automatic_full_collections_are_disabled() -> None:
-    young, middle, _ = gc.get_threshold()
     collections = GcScheduler(lambda: False, lambda: 0.0)
-    assert (young, middle) == gc.get_threshold()[:2]
+    assert YOUNG_THRESHOLDS == gc.get_threshold()[:2]
     collections.settle()
     assert gc.get_freeze_count() > 1000
     assert gc.isenabled() == (gc.get_threshold()[2] > 1_000_000)
