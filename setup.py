@@ -1,6 +1,7 @@
-"""The dependencies of raftreg; all else is in pyproject.toml. No marker there can tell musl from glibc."""
+"""What pyproject.toml cannot express: dependencies that differ between musl and glibc, and a new build directory."""
 
 import sysconfig
+import tempfile
 
 from setuptools import setup
 
@@ -37,4 +38,7 @@ DEPENDENCIES = [
 if "musl" not in (sysconfig.get_config_var("EXT_SUFFIX") or ""):
     DEPENDENCIES.append("google-re2>=1.1.20251105,<2")
 
-setup(install_requires=DEPENDENCIES)
+# By default, setuptools builds in the clone's build/, and also installs whatever an earlier build has left there.
+# An upgrade or a downgrade from the same clone would then mix the modules of two releases.
+with tempfile.TemporaryDirectory() as directory:
+    setup(install_requires=DEPENDENCIES, options={"build": {"build_base": directory}})

@@ -2,7 +2,9 @@
 
 import hashlib
 import re
+import shutil
 import subprocess
+import sys
 import zipfile
 
 import pytest
@@ -42,6 +44,23 @@ def test_the_wheel_has_every_file_of_the_package(release):
     with zipfile.ZipFile(wheel) as archive:
         packed = {name for name in archive.namelist() if name.startswith("raftreg/")}
     assert set(run("git", "ls-tree", "-r", "--name-only", "HEAD", "raftreg").split()) == packed
+
+
+def test_an_installation_from_a_clone_shares_no_files_with_other_builds(tmp_path):
+    clone = tmp_path / "clone"
+    (clone / "raftreg").mkdir(parents=True)
+    for name in ("setup.py", "pyproject.toml", "README.md", "LICENSE", "raftreg/__init__.py"):
+        shutil.copy(ROOT / name, clone / name)
+    earlier_build = clone / "build" / "lib" / "raftreg"
+    earlier_build.mkdir(parents=True)
+    (earlier_build / "removed.py").touch()
+
+    target = tmp_path / "target"
+    run(sys.executable, "-m", "pip", "install", "--no-deps", "--target", target, clone)
+
+    assert ["__init__.py"] == [path.name for path in (target / "raftreg").glob("*.py")]
+    # After a downgrade, the earlier release installs everything in this directory.
+    assert ["removed.py"] == [path.name for path in earlier_build.iterdir()]
 
 
 def test_the_release_has_the_documentation_site(release):
