@@ -30,7 +30,8 @@ T = TypeVar("T")
 #
 # Python starts a young collection when allocations far exceed deallocations. That never happens while each write
 # replaces an old record, so the next collection has 100,000 objects to scan, which takes 10 ms. Therefore
-# `collect_young` is called every few thousand commands.
+# `collect_young` is called every few thousand commands. The same goes for blocking queries, which replace those that
+# have ended: scanning 10,000 of them at once would take longer than an election timeout.
 #
 # Most objects belong to the state's tables, which hold only strings and numbers and so form no cycles. Before each full
 # collection, `forget` untracks them over several event loop iterations, as CPython does for tuples of strings. The
@@ -56,6 +57,8 @@ untrack.restype = None
 
 # Call `collect_young` after this many bytes of applied log entries and changes; it then takes 0.5 ms.
 APPLIED_BYTES = 1 << 18
+# Also call it after this many blocking queries; it then takes a few milliseconds.
+BLOCKED_QUERIES = 128
 
 _GC_BATCH = 512  # references to follow per event loop iteration (0.5 ms if all are records)
 _SCALARS = frozenset({str, bytes, int, float, bool, type(None)})

@@ -201,3 +201,24 @@ class RememberedGet:
         thing = Thing()
         self.found.append(weakref.ref(thing))
         return QueryResult(KVGet(self.key).run(state).index, thing)
+
+
+@async_test(run)
+async def test_repeated_blocking_queries_leave_few_young_objects(cluster: FakeCluster) -> None:
+    """Each replaces one that has ended, so Python starts no collection, and a later one would scan them all."""
+    registry = cluster.registry("a")
+    written = await registry.write(KVSet("k", b"1"))
+    options = ReadOptions(index=written.index, wait_s=LONG_S)
+    watchers = []
+    gc.disable()
+    try:
+        for _ in range(1000):
+            watchers.append(asyncio.create_task(registry.read(KVGet("k"), options)))
+            await asyncio.sleep(0)
+        await _spin()
+        young = sum(type(one) is asyncio.Task for one in gc.get_objects(0))
+    finally:
+        gc.enable()
+    await registry.write(KVSet("k", b"2"))
+    await asyncio.gather(*watchers)
+    assert young < len(watchers) / 3
