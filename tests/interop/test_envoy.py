@@ -75,6 +75,10 @@ class Sidecar:
         connection.close()
         return found
 
+    def reaches(self, host, ports):
+        """Return whether ten requests all succeed, and reach each of these instances."""
+        return {(200, str(port)) for port in ports} == set(self.many(host, 10))
+
     def rejected(self) -> int:
         """Return how many xDS updates Envoy has rejected."""
         text = request(self.admin, "GET", "/stats?filter=update_rejected").text
@@ -177,13 +181,13 @@ def test_requests_follow_the_health_of_instances(
     for port in backends:
         _register(nodes, name, port, Check={"TTL": "10m", "Status": "passing"})
     wait_until("the new service", lambda: sidecar.get(name)[0] == 200, 1.0)
-    wait_until("both instances", lambda: 2 == len(sidecar.many(name, 10)), 1.0)
+    wait_until("both instances", lambda: sidecar.reaches(name, backends), 1.0)
     for _ in range(FAILURES):
         nodes["n2"].put(f"/v1/agent/check/fail/service:{name}-{first}")
         time.sleep(0.5)
         assert {(200, str(second))} == set(sidecar.many(name, 20))
         nodes["n3"].put(f"/v1/agent/check/pass/service:{name}-{first}")
-        wait_until("both instances", lambda: 2 == len(sidecar.many(name, 10)), 1.0)
+        wait_until("both instances", lambda: sidecar.reaches(name, backends), 1.0)
 
 
 def test_headers_are_changed_and_failover_targets_take_over(
@@ -219,7 +223,7 @@ def test_no_read_fails_when_an_instance_is_killed(
     name = f"kill-{sidecar.listen}"
     for port in backends:
         _register(cluster[0], name, port)
-    wait_until("both instances", lambda: 2 == len(sidecar.many(name, 10)), 5.0)
+    wait_until("both instances", lambda: sidecar.reaches(name, backends), 5.0)
     with ThreadPoolExecutor(4) as pool:
         running = [pool.submit(sidecar.many, name, READS // 4) for _ in range(4)]
         time.sleep(0.2)
