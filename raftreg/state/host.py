@@ -47,7 +47,8 @@ class Host(MutableStruct):
     inherited: dict[str, tuple[Check, ...]] = field(default_factory=dict)
     # The next two save a search through all services when a member has failed, or a leader is new.
     # The IDs of the services whose address may mean this node's machine. `member_machine` has the exact rules.
-    locally_addressed: set[str] = field(default_factory=set)
+    # Read it with `locally_addressed_ids`, because it is None after a change of the node's address.
+    locally_addressed: set[str] | None = field(default_factory=set)
     # How many services were moved here, by the folded name of the node that they were registered through.
     origin_counts: dict[str, int] = field(default_factory=dict)
 
@@ -97,12 +98,18 @@ class Host(MutableStruct):
 
     def put_node(self, node: Node) -> None:
         """Replace the node's own record."""
-        has_new_address = node.address != self.node.address
+        if node.address != self.node.address:
+            # Not rebuilt here, because one transaction can change the address many times.
+            self.locally_addressed = None
         self.node = node
-        if has_new_address:
+
+    def locally_addressed_ids(self) -> set[str]:
+        """Return the IDs of the services whose address may mean this node's machine."""
+        if self.locally_addressed is None:
             self.locally_addressed = {
                 one.id for one in self.listed_services if self._may_be_local(one.address)
             }
+        return self.locally_addressed
 
     def put_service(self, service: Service) -> None:
         """Add or replace a service."""
@@ -187,12 +194,13 @@ class Host(MutableStruct):
         self._forget(check)
 
     def _index_service(self, service: Service) -> None:
-        if self._may_be_local(service.address):
+        if self.locally_addressed is not None and self._may_be_local(service.address):
             self.locally_addressed.add(service.id)
         self._count_origin(service, 1)
 
     def _unindex_service(self, service: Service) -> None:
-        self.locally_addressed.discard(service.id)
+        if self.locally_addressed is not None:
+            self.locally_addressed.discard(service.id)
         self._count_origin(service, -1)
 
     def _may_be_local(self, address: str) -> bool:

@@ -19,7 +19,7 @@ def _runs_on_member(host: Host, service: Service) -> bool:
 
 def possibly_local_services(host: Host) -> Iterator[Service]:
     """Return, in the order of their IDs, instances that include all those on the member's machine."""
-    ids = host.locally_addressed
+    ids = host.locally_addressed_ids()
     if has_own_machine(host):
         ids = ids.union(host.local_check_counts) - {NODE_LEVEL}
     # Sorting most of the IDs would take longer than visiting all instances.
