@@ -79,12 +79,21 @@ class Door:
         return wire
 
 
+def has_last_body(responses):
+    """A large body is sent over several event loop iterations."""
+    head, _, body = responses.rpartition(b"HTTP/1.1")[2].partition(b"\r\n\r\n")
+    length = re.search(rb"Content-Length: (\d+)", head, re.IGNORECASE)
+    return length is None or len(body) >= int(length[1])
+
+
 async def heard(wire, *requests):
     """Return the responses to some requests."""
     wire.answers = b""
     for request in requests:
         wire.say(request)
     await until(lambda: wire.answers.count(b"HTTP/1.1") == len(requests))
+    if not requests[-1].startswith(b"HEAD"):
+        await until(lambda: has_last_body(wire.answers))
     await turns(3)
     return CHANGING.sub(rb"\1", wire.answers)
 
