@@ -56,7 +56,7 @@ class ApiServer:
             with (folder / f"{command[0].name}.log").open("wb") as log:
                 self._processes.append(subprocess.Popen(command, stdout=log, stderr=log, cwd=folder))
         try:
-            wait_until("the API server is ready", lambda: self._get("/readyz") == b"ok", 180)
+            wait_until("the API server is ready", lambda: self._request("GET", "/readyz") == b"ok", 180)
         except BaseException:
             self.__exit__()
             raise
@@ -67,11 +67,12 @@ class ApiServer:
             process.kill()
             process.wait()
 
-    def _get(self, path):
+    def _request(self, method, path, body=None):
         context = ssl._create_unverified_context()  # Its certificate is its own.
         connection = http.client.HTTPSConnection("127.0.0.1", self.port, timeout=10, context=context)
+        headers = {"Authorization": "Bearer token", "Content-Type": "application/merge-patch+json"}
         try:
-            connection.request("GET", path, headers={"Authorization": "Bearer token"})
+            connection.request(method, path, body, headers)
             return connection.getresponse().read()
         except OSError:
             return b""
@@ -82,12 +83,20 @@ class ApiServer:
         """One of the default namespace, such as secrets/NAME."""
         kind, _, _ = path.partition("/")
         group = {"statefulsets": "apis/apps/v1"}.get(kind, "api/v1")
-        return json.loads(self._get(f"/{group}/namespaces/default/{path}"))
+        return json.loads(self._request("GET", f"/{group}/namespaces/default/{path}"))
 
-    def helm(self, *arguments):
-        """Run Helm against it."""
+    def report_ready(self, name, count):
+        """Set the number of a StatefulSet's ready pods, as its controller would."""
+        status = {"replicas": count, "readyReplicas": count}
+        path = f"/apis/apps/v1/namespaces/default/statefulsets/{name}/status"
+        patched = json.loads(self._request("PATCH", path, json.dumps({"status": status})))
+        assert count == patched["status"]["readyReplicas"]
+
+    def helm(self, *arguments, code=0):
+        """Run Helm against it, and return its error output."""
         where = ("--kube-apiserver", f"https://127.0.0.1:{self.port}", "--kube-token", "token")
         environ = {"PATH": os.environ["PATH"], "HOME": str(self._folder)}
         command = [HELM, *arguments, *where, "--kube-insecure-skip-tls-verify"]
         done = subprocess.run(command, capture_output=True, text=True, env=environ, check=False)
-        assert 0 == done.returncode, done.stderr
+        assert code == done.returncode, done.stderr
+        return done.stderr

@@ -130,6 +130,20 @@ def test_cluster_key_survives_upgrades_and_uninstall(tmp_path):
         assert first == key()
 
 
+@needs("helm", "kubernetes", "etcd")
+def test_a_running_cluster_is_not_scaled_to_one_node(tmp_path):
+    with ApiServer(tmp_path) as server:
+        server.helm("install", "raftreg", CHART, "--set", "replicas=1")
+        server.helm("upgrade", "raftreg", CHART, "--set", "replicas=3")
+        server.report_ready("raftreg", 3)
+        assert "without a quorum" in server.helm("upgrade", "raftreg", CHART, "--set", "replicas=1", code=1)
+        assert 3 == server.object("statefulsets/raftreg")["spec"]["replicas"]
+        # The other two were removed, or never started.
+        server.report_ready("raftreg", 1)
+        server.helm("upgrade", "raftreg", CHART, "--set", "replicas=1")
+        assert 1 == server.object("statefulsets/raftreg")["spec"]["replicas"]
+
+
 def by_kind(manifests):
     """The first document of each kind."""
     command = [python_of("kubernetes"), "-c", TO_JSON]

@@ -1,4 +1,11 @@
 {{- if include "raftreg.hasNodes" . }}
+{{- /* The first three nodes stay members when they stop. A removed node is not ready, and so does not count. */}}
+{{- if eq (int .Values.replicas) 1 }}
+{{- $ready := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "status" "readyReplicas" 0 | int }}
+{{- if gt $ready 1 }}
+{{- fail (printf "replicas=1 would leave the cluster of %d nodes without a quorum: keep at least 3, or restore a backup into a new release with replicas=1" $ready) }}
+{{- end }}
+{{- end }}
 {{- $ports := include "raftreg.ports" . | fromJson }}
 {{- $settings := mergeOverwrite (dict "admit" "auto" "rejoin" "auto") (.Values.settings | default dict) }}
 apiVersion: apps/v1
