@@ -29,7 +29,6 @@ from raftreg.registry.read_cache import CachedRead, Encodings, ReadMode, ReadOpt
 from raftreg.registry.replica import EVERY_COMMAND, Replica
 from raftreg.registry.watch import BESIDE, Waiter
 from raftreg.runtime.event_loop import Wake, spread
-from raftreg.runtime.memory import BLOCKED_QUERIES, collect_young
 from raftreg.state import EVERYTHING, QueryResult, StateQuery, Topic
 from raftreg.state.queries import KVKeys, KVList, Nothing
 from raftreg.structs import MutableStruct
@@ -242,7 +241,6 @@ class Reader:
         self._contact = _Contact(checked_at=float("-inf"), has_leader=False, age_s=0.0)
         self._leased = False  # whether the last read was a lease read; the next likely is too
         self._has_removal_timer = False  # whether a timer runs for `_check_removal`
-        self._blocked_count = 0
         self.stopping = False
         replica.on_topics(self._on_topics, keys=False)
 
@@ -360,9 +358,6 @@ class Reader:
 
         Unless the read is stale, raises NoLeader if this node is removed or partitioned meanwhile.
         """
-        self._blocked_count += 1
-        if self._blocked_count % BLOCKED_QUERIES == 0:
-            collect_young()
         loop = asyncio.get_running_loop()
         deadline = loop.time() + options.wait_s
         permit = options.permit

@@ -19,6 +19,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 
 from raftreg.runtime.event_loop import Wake, fan_out
+from raftreg.runtime.memory import BLOCKED_QUERIES, collect_young
 from raftreg.state import Topic
 from raftreg.state.changes import TREE
 from raftreg.state.tombstones import as_name
@@ -55,6 +56,7 @@ class Watches:
         # Woken by the timer, which runs while there are any.
         self._sibling_waiters: deque[set[Waiter]] = deque()
         self._is_waking = False  # whether `_wake_due` is scheduled
+        self._registration_count = 0
         self.is_writing: Callable[[], bool] = bool  # whether writes are in flight at this node
 
     def __len__(self) -> int:
@@ -63,6 +65,9 @@ class Watches:
 
     def register(self, topics: tuple[Topic, ...]) -> Waiter:
         """Wait for a change of any of the topics. The caller must `remove` the waiter if it stops waiting."""
+        self._registration_count += 1
+        if self._registration_count % BLOCKED_QUERIES == 0:
+            collect_young()
         waiter = Waiter(topics, Wake())
         for topic in topics:
             waiters = self._waiters.get(topic)

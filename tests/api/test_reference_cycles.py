@@ -185,7 +185,7 @@ def test_requests_leave_no_cycles(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     """With the collector disabled, every path is run several times, at the leader and at a follower."""
     # Otherwise the node itself would collect young cycles, and hide them.
     monkeypatch.setattr("raftreg.registry.replica.collect_young", lambda: None)
-    monkeypatch.setattr("raftreg.registry.reads.collect_young", lambda: None)
+    monkeypatch.setattr("raftreg.registry.watch.collect_young", lambda: None)
 
     async def scenario() -> dict[str, Counter[str]]:
         leaks = {}

@@ -1,10 +1,13 @@
 """Lookups with `?dc=` between datacenters in one process."""
 
 import asyncio
+import gc
 import sys
 
 import pytest
 
+from raftreg.registry import ReadOptions
+from raftreg.state.queries import Nodes
 from tests.asynchronous import until
 from tests.datacenters.sites import ROOT, Sites, quick_links
 
@@ -260,3 +263,26 @@ async def test_default_deny_on_both_sides(tmp_path):
         link = dc1.datacenters.links["dc2"]
         await until(lambda: not link.has_copy)
         assert (link.state, link.error) == ("down", f"{dc2.address}: status 403: ACL not found")
+
+
+async def test_blocking_queries_of_a_copy_leave_few_young_objects(tmp_path):
+    """Otherwise one garbage collection would scan all of them, and block the event loop."""
+    async with Sites(tmp_path) as sites:
+        dc2 = await sites.start("dc2")
+        await dc2.register("web")
+        dc1 = await sites.start("dc1", {"dc2": dc2})
+        await dc1.until_copied(dc2)
+        copy = dc1.datacenters.links["dc2"].registry
+        options = ReadOptions(index=copy.local(Nodes()).index, wait_s=300)
+        watchers = []
+        gc.disable()
+        try:
+            for _ in range(1000):
+                watchers.append(asyncio.create_task(copy.read(Nodes(), options)))
+                await asyncio.sleep(0)
+            young = sum(type(one) is asyncio.Task for one in gc.get_objects(0))
+        finally:
+            gc.enable()
+        await dc2.register("web", node="n2")
+        await asyncio.gather(*watchers)
+        assert young < len(watchers) / 3
