@@ -382,7 +382,7 @@ def test_no_request_fails_in_a_migration_renewals_a_rotation_and_outages(tmp_pat
         web = stack.enter_context(mesh.sidecar("web"))
         for app in apps:
             mesh.register("db", app.port)
-        wait_until("all instances", lambda: 3 == len(web.many("db")))
+        wait_until("all instances", lambda: [200] * 3 == [status for status, _ in web.many("db")])
         with steady_traffic(partial(web.many, "db")) as batches:
             for app in apps:
                 sidecar = stack.enter_context(mesh.sidecar("db", app.port))
