@@ -179,11 +179,55 @@ def test_ctrl_c_after_the_child_has_read_the_terminal(command, tmp_path):
     assert command.row.ctrl_c == command.outcome()
 
 
+@pytest.mark.safety
 def test_sigkill(command, tmp_path):
-    command.start(f"sleep 0.2; sh -c '{SLEEP}'; true")
+    command.start(f"sh -c '{SLEEP}'; true")
     child = started_child(tmp_path)
     os.killpg(command.process.pid, signal.SIGKILL)
     assert wait_until("the end of the child", lambda: not is_running(child), 20)
+
+
+def _supervise(prelude, *command, **options):
+    """Supervise the command in a new process, which first runs `prelude`. Wait until its output is closed."""
+    program = f"""
+import os, signal, sys
+from raftreg.cli.supervisor.child import run_handler
+from raftreg.cli.supervisor.process_group import Watchdog
+{prelude}
+sys.exit(run_handler(sys.argv[1:], os.environ))
+"""
+    return subprocess.run(
+        [sys.executable, "-c", program, *command], capture_output=True, timeout=60, check=False, **options
+    )
+
+
+@pytest.mark.safety
+def test_child_never_runs_if_the_supervisor_is_killed_before_it_has_told_the_watchdog():
+    result = _supervise("Watchdog.guard = lambda *_: os.kill(os.getpid(), signal.SIGKILL)", "echo", "running")
+    assert (-signal.SIGKILL, b"", b"") == (result.returncode, result.stdout, result.stderr)
+
+
+def test_signal_before_the_child_runs_gives_the_usual_exit_code():
+    result = _supervise("Watchdog.guard = lambda _, group, *rest: group.send(signal.SIGTERM)", "sleep", "60")
+    assert (128 + signal.SIGTERM, b"") == (result.returncode, result.stderr)
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        pytest.param(["ls", "/proc/self/fd"], id="descriptors"),
+        pytest.param(["env"], id="environment"),
+        pytest.param(["sh", "-c", "yes | head -n 1"], id="sigpipe"),
+        pytest.param(["printf", "<%s>", "", "-c", "a b", b"\xff"], id="arguments"),
+    ],
+)
+def test_child_inherits_the_same_as_without_a_supervisor(words):
+    environ = {"PATH": os.defpath, "LC_ALL": "C", "spring.profile": "test"}
+    with open(os.devnull, "rb") as inherited:
+        options = {"pass_fds": [inherited.fileno()], "env": environ}
+        direct = subprocess.run(words, capture_output=True, check=True, **options)
+        supervised = _supervise("", *words, **options)
+    assert (direct.stdout, direct.stderr) == (supervised.stdout, supervised.stderr)
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
@@ -248,7 +292,7 @@ def test_standby_as_pid_1_exits_at_sigterm(command, node):
 
 
 def test_a_zombie_that_nobody_reaps_does_not_prolong_a_shutdown():
-    group = ProcessGroup(["true"], os.environ)
+    group = ProcessGroup(["true"], os.environ, guard=lambda _: None)
     wait_until("the zombie", lambda: not is_running(group.pid))
     assert not group.is_running()
     os.waitpid(group.pid, 0)

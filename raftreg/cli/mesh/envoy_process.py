@@ -35,17 +35,14 @@ class EnvoyProcess:
         self._admin = admin
         self._lock = threading.Lock()
         self._is_stopped = False
-        # It starts first, because a signal during its start would leave Envoy running.
         self._watchdog = Watchdog()
-        self._group = ProcessGroup(self._command, os.environ)
-        self._watchdog.guard(self._group)
+        self._group = ProcessGroup(self._command, os.environ, guard=self._watchdog.guard)
 
     def restart(self) -> None:
         """Start Envoy again after it has exited, unless another thread has called `stop`."""
         with self._lock:
             if not self._is_stopped:
-                self._group = ProcessGroup(self._command, os.environ)
-                self._watchdog.guard(self._group)
+                self._group = ProcessGroup(self._command, os.environ, guard=self._watchdog.guard)
 
     def stop(self) -> None:
         with self._lock:

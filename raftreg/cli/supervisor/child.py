@@ -3,7 +3,7 @@
 - The child has its own process group, so that a stop signal also reaches the programs behind a start script.
 - A shutdown lasts until the whole group has exited. Only a deadline, such as that of a lock, cuts it short.
 - If the child exits by itself, what it has started in the background keeps running.
-- If this process is killed, a watchdog process terminates the group.
+- If this process is killed, a watchdog process terminates the group. The child waits until the watchdog knows it.
 - The child gets the terminal when it first needs it.
 
 Everything here must be called in the main thread, which handles the signals.
@@ -61,8 +61,7 @@ class Child:
         with ExitStack() as cleanup:
             self._signals = cleanup.enter_context(queued_signals(forwarding))
             self._watchdog = cleanup.enter_context(closing(Watchdog()))
-            self._group = ProcessGroup(command, environ, stdin=stdin)
-            self._watchdog.guard(self._group, left_s() + _WATCHDOG_DELAY_S)
+            self._group = ProcessGroup(command, environ, guard=self._guard_new_group, stdin=stdin)
             self._cleanup = cleanup.pop_all()
 
     def wait(self) -> int:
@@ -94,6 +93,9 @@ class Child:
             number = self._signals.get()
             if number in self._forwarding.stops:
                 self.stop_signal = self.stop_signal or number
+
+    def _guard_new_group(self, group: ProcessGroup) -> None:
+        self._watchdog.guard(group, max(self._left_s(), 0) + _WATCHDOG_DELAY_S)
 
     def _finish_shutdown(self) -> None:
         clock = SystemClock()

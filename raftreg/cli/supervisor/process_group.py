@@ -3,22 +3,25 @@
 import errno
 import os
 import signal
+import socket
 import subprocess
 import sys
 import threading
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from math import inf
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftreg.cli.common.output import warn
-from raftreg.cli.supervisor import watchdog
+from raftreg.cli.supervisor import launcher, watchdog
 from raftreg.clock import SystemClock
 
 GRACE_S: Final = 5.0  # between SIGTERM and SIGKILL
 _POLL_S: Final = 0.02
-_PYTHON_IGNORES: Final = (signal.SIGPIPE, signal.SIGXFSZ)
+_MAX_REPLY_BYTES: Final = 16  # The launcher sends at most an error number.
+# The helper scripts must not depend on the PYTHON* variables or the packages that are meant for the command.
+_ISOLATED_PYTHON: Final = (sys.executable, "-I", "-S")
 
 
 class ProcessGroup:
@@ -28,32 +31,36 @@ class ProcessGroup:
         self,
         command: Sequence[str],
         environ: Mapping[str, str],
-        mask: Iterable[int] = (),
+        *,
+        guard: Callable[["ProcessGroup"], None],
         stdin: bytes | None = None,
     ) -> None:
-        """Start the command with the signals in `mask` blocked. Raises OSError if it cannot be started.
+        """Start the command. Raises OSError if it cannot be started.
 
-        Without `stdin`, the command shares the standard input of this process.
+        `guard` must tell a watchdog about the group. The command runs only after that call has returned. Without
+        `stdin`, the command shares the standard input of this process.
         """
         self._name = command[0]
+        self._got_sigterm = False
         if not self._name:
             raise FileNotFoundError(errno.ENOENT, "The program's name is empty")
-        pipe = None if stdin is None else _pipe_from(stdin)
-        redirections = [] if pipe is None else [(os.POSIX_SPAWN_DUP2, pipe, 0)]
+        with _spawn_launcher(command, environ, stdin) as (pid, connection):
+            self.pid = pid
+            guard(self)
+            self._start_command(connection)
+
+    def _start_command(self, connection: socket.socket) -> None:
+        """Let the launcher run the command, and wait until it has. Raises OSError if it could not."""
         try:
-            self.pid = os.posix_spawnp(
-                self._name,
-                list(command),
-                environ,
-                file_actions=redirections,
-                setpgroup=0,
-                setsigmask=mask,
-                setsigdef=_PYTHON_IGNORES,
-            )
-        finally:
-            if pipe is not None:
-                os.close(pipe)
-        self._got_sigterm = False
+            connection.sendall(b"1")
+            reply = connection.recv(_MAX_REPLY_BYTES)
+        except ConnectionError:
+            return  # A signal has ended the launcher. Its wait status tells the caller.
+        if reply:
+            with suppress(ChildProcessError):  # Another thread may have reaped it.
+                os.waitpid(self.pid, 0)
+            error_number = int(reply)
+            raise OSError(error_number, os.strerror(error_number), self._name)
 
     def send(self, number: int) -> bool:
         """Send a signal to the whole group. Return False if no process is left that may be signalled."""
@@ -110,7 +117,7 @@ class Watchdog:
     """A process that terminates a group if this process dies. It has its own session, so that it is not killed too."""
 
     def __init__(self) -> None:
-        script = [sys.executable, "-I", "-S", watchdog.__file__, str(GRACE_S)]
+        script = [*_ISOLATED_PYTHON, watchdog.__file__, str(GRACE_S)]
         self._process = subprocess.Popen(
             script, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, bufsize=0, start_new_session=True
         )
@@ -133,6 +140,30 @@ class Watchdog:
         """Wait for the watchdog to exit. Unless it was dismissed, it terminates the group first."""
         self._pipe.close()
         self._process.wait()
+
+
+@contextmanager
+def _spawn_launcher(
+    command: Sequence[str], environ: Mapping[str, str], stdin: bytes | None
+) -> Iterator[tuple[int, socket.socket]]:
+    """Start the launcher in a new process group. Yield its PID and a connection to it."""
+    with ExitStack() as cleanup:
+        redirections = []
+        if stdin is not None:
+            pipe = _pipe_from(stdin)
+            cleanup.callback(os.close, pipe)
+            redirections.append((os.POSIX_SPAWN_DUP2, pipe, 0))
+        own_end, launcher_end = socket.socketpair()
+        cleanup.enter_context(own_end)
+        with launcher_end:
+            # Only a duplicate is inherited. Under this number, it replaces no descriptor that is meant for the command.
+            descriptor = own_end.fileno()
+            redirections.append((os.POSIX_SPAWN_DUP2, launcher_end.fileno(), descriptor))
+            script = [*_ISOLATED_PYTHON, launcher.__file__, str(descriptor), *command]
+            pid = os.posix_spawn(
+                script[0], script, environ, file_actions=redirections, setpgroup=0, setsigmask=()
+            )
+        yield pid, own_end
 
 
 def _pipe_from(content: bytes) -> int:
