@@ -3,12 +3,15 @@
 import asyncio
 import concurrent.futures
 import gc
+import sys
+import warnings
 
 import pytest
 
 from tests.failures import is_retryable
 
 _IS_FINAL = pytest.StashKey[bool]()
+_failed_attempts = set()  # by node ID, until their garbage is collected
 
 
 @pytest.hookimpl(trylast=True)
@@ -29,11 +32,24 @@ def _allow_retry(item):
 def pytest_runtest_makereport(item, call):
     report = yield
     if report.failed:
+        _failed_attempts.add(item.nodeid)
         deadlines = item.get_closest_marker("safety") is None
         may_retry = call.excinfo is not None and is_retryable(call.excinfo.value, deadlines=deadlines)
         if not may_retry or _failed_in_background(report):
             item.stash[_IS_FINAL] = True
     return report
+
+
+def pytest_runtest_logfinish(nodeid):
+    """Close what a failed attempt has left open. Its ResourceWarning would fail the retry, or any later test."""
+    if nodeid not in _failed_attempts:
+        return
+    _failed_attempts.remove(nodeid)
+    with warnings.catch_warnings(action="ignore", category=ResourceWarning):
+        # pytest keeps the last exception for debuggers, and with it the test's variables.
+        for name in ("last_type", "last_value", "last_traceback", "last_exc"):
+            vars(sys).pop(name, None)
+        gc.collect()
 
 
 def _failed_in_background(report):

@@ -12,7 +12,7 @@ import pytest
 HERE = Path(__file__).parent
 # Each scenario fails in the first attempt only, so a retry would hide it.
 SAMPLE = """
-import asyncio, os, socket, subprocess, threading
+import asyncio, gc, os, socket, subprocess, threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 import pytest
@@ -32,6 +32,13 @@ def async_deadline(request):
 
 def process_deadline(request):
     subprocess.run(["/bin/sleep", "60"], timeout=0)
+
+def deadline_with_an_open_socket(request):
+    unclosed = socket.socket()
+    deadline()
+
+def unclosed_socket(request):
+    socket.socket()
 
 def taken_port(request):
     with socket.create_server(("127.0.0.1", 0)) as taken, DevNode(http=f"127.0.0.1:{taken.getsockname()[1]}"):
@@ -117,12 +124,21 @@ def test_once(name, request, tmp_path):
         Path(name).touch()
         (tmp_path / "node.log").write_text(name)
         globals()[name](request)
+    gc.collect()  # as may happen at any time
 """
-RETRIED = ["deadline", "async_deadline", "process_deadline", "taken_port", "taken_port_of_a_process"]
+RETRIED = [
+    "deadline",
+    "deadline_with_an_open_socket",
+    "async_deadline",
+    "process_deadline",
+    "taken_port",
+    "taken_port_of_a_process",
+]
 FINAL = [
     "wrong_value",
     "exited_process",
     "other_exception",
+    "unclosed_socket",
     "assertion_in_a_wait",
     "assertion_in_an_async_wait",
     "deadline_in_a_safety_check",
