@@ -67,6 +67,7 @@ class Watches:
         """Wait for a change of any of the topics. The caller must `remove` the waiter if it stops waiting."""
         self._registration_count += 1
         if self._registration_count % BLOCKED_QUERIES == 0:
+            # Python starts no collection while new queries replace ended ones. A later one would scan them all at once.
             collect_young()
         waiter = Waiter(topics, Wake())
         for topic in topics:

@@ -81,7 +81,8 @@ class Door:
 
 def has_last_body(responses):
     """A large body is sent over several event loop iterations."""
-    head, _, body = responses.rpartition(b"HTTP/1.1")[2].partition(b"\r\n\r\n")
+    _, _, last_response = responses.rpartition(b"HTTP/1.1")
+    head, _, body = last_response.partition(b"\r\n\r\n")
     length = re.search(rb"Content-Length: (\d+)", head, re.IGNORECASE)
     return length is None or len(body) >= int(length[1])
 
