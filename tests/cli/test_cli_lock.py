@@ -116,6 +116,29 @@ def test_sigterm_is_forwarded_and_the_lock_released(node: DevNode) -> None:
     assert holder(node, "four/.lock") is None
 
 
+@pytest.mark.parametrize(("signal_count", "is_released"), [(1, True), (2, False)])
+def test_only_a_second_stop_signal_interrupts_the_release(node, signal_count, is_released):
+    """Without a release, the next holder waits for the TTL and the lock delay."""
+    program = f"""
+import signal
+from raftreg.cli import main
+from raftreg.cli.kv.lock import SessionLock
+
+def give_back(self, original=SessionLock.give_back):
+    for _ in range({signal_count}):
+        signal.raise_signal(signal.SIGTERM)
+    original(self)
+
+SessionLock.give_back = give_back
+main()
+"""
+    prefix = f"interrupted-{signal_count}"
+    arguments = ["lock", "--http-addr", node.address, prefix, "--", "true"]
+    result = subprocess.run([sys.executable, "-c", program, *arguments], timeout=60, check=False)
+    assert -signal.SIGTERM == result.returncode
+    assert is_released == (holder(node, f"{prefix}/.lock") is None)
+
+
 @pytest.mark.parametrize(
     ("method", "path", "why"),
     [

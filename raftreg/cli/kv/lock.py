@@ -19,7 +19,7 @@ from raftreg.cli.common.transport import Client, CommandFailed, NotServing, Unre
 from raftreg.cli.common.typos import warn_about_keys
 from raftreg.cli.supervisor import process_group
 from raftreg.cli.supervisor.child import supervise
-from raftreg.cli.supervisor.signals import reap_orphans_as_pid_1
+from raftreg.cli.supervisor.signals import first_stop_deferred, reap_orphans_as_pid_1
 from raftreg.client.keys.lock_keys import (
     RENEWALS_PER_TTL,
     RETRY_S,
@@ -135,7 +135,9 @@ def lock(
         held.acquire(None if timeout is None else _seconds(timeout, "--timeout"))
         code = held.run(command)
     finally:
-        held.give_back()
+        # Without the release, the next holder would wait for the TTL and the lock delay.
+        with first_stop_deferred():
+            held.give_back()
     sys.exit(code)
 
 

@@ -69,6 +69,31 @@ def queued_signals(forwarding: Forwarding) -> Iterator["queue.SimpleQueue[int]"]
         signal.raise_signal(signal.SIGCHLD)
 
 
+@contextmanager
+def first_stop_deferred() -> Iterator[None]:
+    """Defer SIGTERM or Ctrl-C until the end of the block. A second one acts at once, in case the block hangs."""
+    previous = {number: signal.getsignal(number) for number in STOPS}
+    deferred: int | None = None
+
+    def restore_handlers() -> None:
+        for number, handler in previous.items():
+            signal.signal(number, handler)
+
+    def defer(number: int, _: object) -> None:
+        nonlocal deferred
+        deferred = number
+        restore_handlers()
+
+    for number in STOPS:
+        signal.signal(number, defer)
+    try:
+        yield
+    finally:
+        restore_handlers()
+    if deferred is not None:
+        signal.raise_signal(deferred)
+
+
 def exit_on_signals() -> None:
     """Let the signals that end a process raise SystemExit, with the exit code that a shell would report."""
     for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):
