@@ -91,7 +91,13 @@ def test_command_that_was_never_registered_is_stopped_without_a_drain(tmp_path):
 
 def test_terminal_ctrl_c_reaches_the_command_only_through_raftreg(tmp_path):
     """Otherwise it would stop before it is deregistered."""
-    program = "import signal, sys, time\nsignal.signal(signal.SIGINT, lambda *_: sys.exit(5))\ntime.sleep(60)"
+    ready = tmp_path / "ready"
+    program = f"""
+import pathlib, signal, sys, time
+signal.signal(signal.SIGINT, lambda *_: sys.exit(5))
+pathlib.Path({str(ready)!r}).touch()
+time.sleep(60)
+"""
     flags = ("--service", "typed", "--port", "1", "--check", "none", "--drain", "2s")
     with DevNode() as node:
         terminal, side = pty.openpty()
@@ -110,6 +116,7 @@ def test_terminal_ctrl_c_reaches_the_command_only_through_raftreg(tmp_path):
         try:
             path = "/v1/health/service/typed"
             wait_until("the instance", lambda: request(node.port, "GET", path).json() or None)
+            wait_until("the signal handler", ready.exists)
             os.write(terminal, b"\x03")
             wait_until("it is deregistered", lambda: not request(node.port, "GET", path).json())
             time.sleep(0.5)

@@ -5,6 +5,7 @@ import signal
 import socket
 import sys
 import time
+from contextlib import suppress
 from dataclasses import replace
 from unittest.mock import patch
 
@@ -96,7 +97,8 @@ def test_instance_that_loses_its_host_fails_after_its_ttl(tmp_path, nodes):
     with Running(tmp_path, nodes, name="lost") as running:
         wait_until("the instance", lambda: found(nodes[0], "lost") or None)
         for pid in (running.process.pid, *running.children()):
-            os.kill(pid, signal.SIGKILL)
+            with suppress(ProcessLookupError):  # The watchdog may be faster.
+                os.kill(pid, signal.SIGKILL)
         wait_until("it fails", lambda: not found(nodes[0], "lost"))
         assert 1 == len(found(nodes[0], "lost", ""))
     life, port = Instance("lost", "lost-1", "127.0.0.1", 80).definition("passing")["Checks"]
