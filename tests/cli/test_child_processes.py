@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 import pytest
 
+from raftreg.cli.supervisor.child import supervise
 from raftreg.cli.supervisor.process_group import ProcessGroup
 from tests.e2e.cluster import request, wait_until
 from tests.processes import children, is_running, started_child
@@ -205,6 +206,17 @@ sys.exit(run_handler(sys.argv[1:], os.environ))
 def test_child_never_runs_if_the_supervisor_is_killed_before_it_has_told_the_watchdog():
     result = _supervise("Watchdog.guard = lambda *_: os.kill(os.getpid(), signal.SIGKILL)", "echo", "running")
     assert (-signal.SIGKILL, b"", b"") == (result.returncode, result.stdout, result.stderr)
+
+
+@pytest.mark.safety
+def test_child_never_runs_if_its_time_is_up_at_the_start():
+    """A lock can expire while `raftreg lock` is paused. An attempt to run this command would raise OSError."""
+    assert supervise(["no-such-program"], os.environ, left_s=lambda: 0) is None
+
+
+def test_child_runs_while_an_upgrade_replaces_the_launcher():
+    prelude = "from raftreg.cli.supervisor import launcher; launcher.__file__ = '/removed/launcher.py'"
+    assert b"running\n" == _supervise(prelude, "echo", "running").stdout
 
 
 def test_signal_before_the_child_runs_gives_the_usual_exit_code():

@@ -29,7 +29,7 @@ _SLOW_SHUTDOWN_S: Final = 5.0  # after which a message says what this process is
 
 
 class DeadlinePassed(Exception):
-    """The child's process group was terminated, because its time was up."""
+    """The child's process group was terminated or never started, because its time was up."""
 
 
 class Child:
@@ -47,8 +47,8 @@ class Child:
     ) -> None:
         """Start the command. Raises OSError if it cannot be started.
 
-        Waiting raises DeadlinePassed once `left_s()` is no longer positive. The first stop signal calls `before_stop`
-        in a thread, and stop signals are held back until that call returns.
+        Starting and waiting raise DeadlinePassed once `left_s()` is no longer positive. The first stop signal calls
+        `before_stop` in a thread, and stop signals are held back until that call returns.
         """
         self.stop_signal: int | None = None  # the first one that was meant for this process
         self._name = command[0]
@@ -95,7 +95,11 @@ class Child:
                 self.stop_signal = self.stop_signal or number
 
     def _guard_new_group(self, group: ProcessGroup) -> None:
-        self._watchdog.guard(group, max(self._left_s(), 0) + _WATCHDOG_DELAY_S)
+        # A lock may have expired if this process was paused. During any later pause, the watchdog has the deadline.
+        left_s = self._left_s()
+        if left_s <= 0:
+            raise DeadlinePassed
+        self._watchdog.guard(group, left_s + _WATCHDOG_DELAY_S)
 
     def _finish_shutdown(self) -> None:
         clock = SystemClock()

@@ -22,6 +22,8 @@ _POLL_S: Final = 0.02
 _MAX_REPLY_BYTES: Final = 16  # The launcher sends at most an error number.
 # The helper scripts must not depend on the PYTHON* variables or the packages that are meant for the command.
 _ISOLATED_PYTHON: Final = (sys.executable, "-I", "-S")
+# Read now, because an upgrade may replace the file while a `watch` is running.
+_LAUNCHER_SOURCE: Final = Path(launcher.__file__).read_text(encoding="utf-8")
 
 
 class ProcessGroup:
@@ -159,7 +161,7 @@ def _spawn_launcher(
             # Only a duplicate is inherited. Under this number, it replaces no descriptor that is meant for the command.
             descriptor = own_end.fileno()
             redirections.append((os.POSIX_SPAWN_DUP2, launcher_end.fileno(), descriptor))
-            script = [*_ISOLATED_PYTHON, launcher.__file__, str(descriptor), *command]
+            script = [*_ISOLATED_PYTHON, "-c", _LAUNCHER_SOURCE, str(descriptor), *command]
             pid = os.posix_spawn(
                 script[0], script, environ, file_actions=redirections, setpgroup=0, setsigmask=()
             )
