@@ -88,8 +88,17 @@ class Wire:
         self.told.append((name, text))
 
     async def until_connected(self, *others: "Wire") -> None:
-        """Wait for live connections with all of them."""
-        await until(lambda: {other.id for other in others} <= self.transport.connected())
+        """Wait for lasting connections with all of them. If both sides dial, a second one can replace the first."""
+        await until(
+            lambda: all(
+                self._has_one_connection(other) and other._has_one_connection(self) for other in others
+            )
+        )
+
+    def _has_one_connection(self, other: "Wire") -> bool:
+        exchange = self.transport._exchange
+        to_other = [one for one in exchange.connections if one.peer and one.peer.nonce == other.hello.nonce]
+        return to_other == [exchange.live.get(other.id)]
 
     async def until_silence_breaks(self, member_id: str) -> None:
         """Wait until more data has arrived from that member."""

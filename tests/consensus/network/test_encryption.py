@@ -218,7 +218,9 @@ async def test_rate_limited_peer_gets_no_response(
 @on_loop
 async def test_key_is_rotated_in_three_steps() -> None:
     known = addresses("n1", "n2")
-    (n1, keys1), (n2, keys2) = encrypted("n1", known), encrypted("n2", known)
+    # Only n2 dials. If both did, a second handshake with the old key could still be under way during the rotation.
+    n1, keys1 = encrypted("n1", {"n1": known["n1"]})
+    n2, keys2 = encrypted("n2", known)
     async with running(n1, n2):
         await n1.until_connected(n2)
         first = n1.transport._exchange.live[n2.id]
