@@ -23,19 +23,17 @@ def test_steps_per_iteration_are_limited() -> None:
     assert [10, 20, 25, 25] == asyncio.run(scenario())
 
 
-@pytest.mark.real_time
-def test_steps_can_pause_between_iterations() -> None:
-
-    async def scenario() -> tuple[int, int]:
-        taken: list[int] = []
-        spread(map(taken.append, range(3)), 1, 0.001)
-        for _ in range(3):
-            await asyncio.sleep(0)
-        at_first = len(taken)
-        await asyncio.sleep(0.05)
-        return at_first, len(taken)
-
-    assert (1, 3) == asyncio.run(scenario())
+async def test_steps_can_pause_between_iterations() -> None:
+    taken: list[int] = []
+    counts = []
+    with mock.patch.object(asyncio.get_running_loop(), "time", return_value=0.0) as clock:
+        spread(map(taken.append, range(3)), 1, 10.0)
+        for now in (9.0, 11.0, 20.0, 22.0):
+            clock.return_value = now
+            for _ in range(3):
+                await asyncio.sleep(0)
+            counts.append(len(taken))
+    assert [1, 2, 2, 3] == counts
 
 
 def test_without_a_loop_all_steps_run_synchronously() -> None:
